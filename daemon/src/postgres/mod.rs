@@ -43,6 +43,7 @@ mod held_replay;
 mod import;
 mod initdb;
 mod line;
+pub mod logging;
 mod lowering;
 mod old_facts;
 mod old_pace;
@@ -69,6 +70,7 @@ mod tablespaces;
 mod tool;
 mod trial;
 mod version;
+mod wal;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};

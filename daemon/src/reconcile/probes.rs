@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::decide::slots::WalRoom;
+use cluster_core::model::check::CheckResult;
 use cluster_core::model::collations::{Collations, OfPrimary};
 use cluster_core::model::lease::Moment;
 use cluster_core::model::member::{ArchiveReport, Health, Pending, Probe, Refusal};
@@ -69,6 +70,7 @@ struct Inner {
     slots: Vec<SlotReport>,
     collations: Option<Collations>,
     of_primary: Option<OfPrimary>,
+    checks: BTreeMap<String, CheckResult>,
 }
 
 #[derive(Default)]
@@ -145,10 +147,26 @@ impl Findings {
             reads_repository: self.reads_repository,
             backs_up_primary_only: self.backs_up_primary_only,
             knows_catalogue: true,
-            keeps_aside: None,
-            is_leaving: false,
             collations: inner.collations.clone(),
             restoring: self.restoring.as_ref().and_then(|it| it.borrow().clone()),
+            checks: inner.checks.clone(),
+            ..Health::default()
+        }
+    }
+
+    /// Records the result of a check for this member's report. `None`: it does not apply now.
+    pub fn set_check(&self, name: &str, result: Option<CheckResult>) {
+        let problem = result.as_ref().and_then(CheckResult::problem).cloned();
+        let before = match result {
+            Some(result) => self.lock().checks.insert(name.to_owned(), result),
+            None => self.lock().checks.remove(name),
+        };
+        match (before.as_ref().and_then(CheckResult::problem), problem) {
+            (None, Some(problem)) => {
+                tracing::warn!(check = name, error = problem.message, "check failed");
+            }
+            (Some(_), None) => tracing::info!(check = name, "check no longer fails"),
+            (None, None) | (Some(_), Some(_)) => {}
         }
     }
 

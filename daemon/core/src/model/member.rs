@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::archive_audit::ArchiveAudit;
+use super::check::CheckResult;
 use super::collations::Collations;
 use super::confirmation::SyncReport;
 use super::epoch::Epoch;
@@ -199,6 +200,9 @@ pub struct Health {
     /// How far the copy is that it makes for a restore of the cluster, as a sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<String>,
+    /// The latest result of each check, by its name, such as `replication-login`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub checks: BTreeMap<String, CheckResult>,
 }
 
 /// What a running server would have with a new start.

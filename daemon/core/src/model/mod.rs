@@ -1,12 +1,14 @@
 //! What is true ([`state`]) and what was seen ([`view`]).
 
 pub mod access;
+pub mod address;
 pub mod archive_audit;
 pub mod archive_only;
 pub mod backup_run;
 pub mod bypass;
 pub mod cascade;
 pub mod catalogue;
+pub mod check;
 pub mod collations;
 pub mod confirmation;
 mod cron_text;

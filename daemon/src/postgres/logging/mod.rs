@@ -1,0 +1,1 @@
+//! The server log: its location, rotation and last error.

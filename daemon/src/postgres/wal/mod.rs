@@ -1,0 +1,1 @@
+//! Reads WAL files without a running server.

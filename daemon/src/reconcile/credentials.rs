@@ -1,0 +1,1 @@
+//! Checks the logins between members and rotates their passwords.

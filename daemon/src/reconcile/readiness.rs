@@ -1,0 +1,1 @@
+//! Failover readiness checks that apply to every member, including a witness.

@@ -1,0 +1,1 @@
+//! Failover with real database settings, privileges and workloads.

@@ -1,0 +1,1 @@
+//! Deadlines, retries, pause and rolled-back disks.

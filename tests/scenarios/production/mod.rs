@@ -1,0 +1,1 @@
+//! Failover on the production-like fixture.

@@ -1,0 +1,1 @@
+//! Failover readiness checks, `doctor` and `status`.
