@@ -61,6 +61,11 @@ pub(super) struct Shared {
 }
 
 impl ClusterStore {
+    /// The times that Raft's heartbeat and election timers use. They are fixed when the daemon starts.
+    pub fn timers(&self) -> LeaseTimes {
+        self.shared.times
+    }
+
     /// Who this member is.
     pub fn identity(&self) -> &Identity {
         &self.shared.identity
