@@ -5,6 +5,9 @@ use cluster_core::model::{Epoch, MemberName, standby_cluster};
 
 use super::options::{PostgresOptions, Upstream};
 
+/// Makes the upstream drop a dead standby within seconds. Other consumers keep the server's value.
+const STREAMING_OPTIONS: &str = "-c wal_sender_timeout=5s";
+
 /// Quotes a value of a libpq connection string.
 pub fn quote_value(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
@@ -34,10 +37,12 @@ fn base<'a>(
     options: &'a PostgresOptions,
     upstream: &Upstream,
     user: &str,
+    settings: &str,
 ) -> Vec<(&'a str, String)> {
     let passfile = options.state_dir.join(super::config_files::PASSFILE);
     let mut pairs = vec![
-        ("host", upstream.host.clone()),
+        // In this format libpq expects IPv6 addresses without brackets.
+        ("host", upstream.host.replace(['[', ']'], "")),
         ("port", upstream.port.to_string()),
         ("user", user.to_owned()),
         ("passfile", passfile.display().to_string()),
@@ -66,8 +71,12 @@ fn base<'a>(
         }
     }
     // libpq takes the last of two.
-    let more = tls.more.iter();
+    let more = tls.more.iter().filter(|(key, _)| *key != "options");
     pairs.extend(more.map(|(key, value)| (key.as_str(), value.clone())));
+    // So does the server: configured options override ours one by one.
+    let configured = tls.more.get("options").map_or("", String::as_str);
+    let settings = format!("{settings} {configured}");
+    pairs.push(("options", settings.trim().to_owned()));
     pairs
 }
 
@@ -82,7 +91,12 @@ fn join(pairs: &[(&str, String)]) -> String {
 /// `primary_conninfo`. The upstream's own name travels as the fall-back application name, which
 /// libpq ignores beside a real one, so that an observer can read back whom it follows.
 pub fn streaming(options: &PostgresOptions, upstream: &Upstream) -> String {
-    let mut pairs = base(options, upstream, &options.replication.name);
+    let mut pairs = base(
+        options,
+        upstream,
+        &options.replication.name,
+        STREAMING_OPTIONS,
+    );
     // Not for WAL: where PostgreSQL looks for logical slots to copy (from 17 on).
     pairs.push(("dbname", "postgres".to_owned()));
     pairs.push((
@@ -95,14 +109,14 @@ pub fn streaming(options: &PostgresOptions, upstream: &Upstream) -> String {
 
 /// The connection string of pg_basebackup.
 pub fn basebackup(options: &PostgresOptions, upstream: &Upstream) -> String {
-    let mut pairs = base(options, upstream, &options.replication.name);
+    let mut pairs = base(options, upstream, &options.replication.name, "");
     pairs.push(("application_name", format!("clone~{}", options.member)));
     join(&pairs)
 }
 
 /// The connection string for questions of the replication protocol.
 pub fn asking(options: &PostgresOptions, upstream: &Upstream) -> String {
-    let mut pairs = base(options, upstream, &options.replication.name);
+    let mut pairs = base(options, upstream, &options.replication.name, "");
     pairs.push(("replication", "true".to_owned()));
     pairs.push(("application_name", format!("line~{}", options.member)));
     join(&pairs)
@@ -110,7 +124,7 @@ pub fn asking(options: &PostgresOptions, upstream: &Upstream) -> String {
 
 /// The connection string of pg_rewind.
 pub fn rewind(options: &PostgresOptions, upstream: &Upstream) -> String {
-    let mut pairs = base(options, upstream, &options.rewind.name);
+    let mut pairs = base(options, upstream, &options.rewind.name, "");
     pairs.push(("dbname", "postgres".to_owned()));
     pairs.push(("application_name", format!("rewind~{}", options.member)));
     join(&pairs)
@@ -202,6 +216,22 @@ mod tests {
         );
         assert_eq!(follows(""), None);
         assert_eq!(follows("host='x' application_name='walreceiver'"), None);
+    }
+
+    #[test]
+    fn streaming_sets_its_own_timeout_and_keeps_configured_options() {
+        let mut options = options();
+        let more = &mut options.replication_tls.more;
+        more.insert("options".into(), "-c work_mem=1MB".into());
+        let text = streaming(&options, &upstream());
+        assert!(text.contains("-c wal_sender_timeout=5s -c work_mem=1MB'"));
+    }
+
+    #[test]
+    fn ipv6_hosts_have_no_brackets() {
+        let mut upstream = upstream();
+        upstream.host = "[fd00::2],::1".into();
+        assert!(streaming(&options(), &upstream).starts_with("host='fd00::2,::1' "));
     }
 
     #[test]
