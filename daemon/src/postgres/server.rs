@@ -118,7 +118,7 @@ impl Postgres {
     }
 
     /// `what`, with the server's last complaint if its output holds one, and where there is more.
-    pub(super) fn last_words(&self, what: &str) -> String {
+    pub fn last_words(&self, what: &str) -> String {
         let output = self.output_file();
         let complaint = end_of(&output).ok().and_then(|text| {
             let is_complaint = |line: &&str| line.contains("FATAL: ") || line.contains("PANIC: ");

@@ -39,10 +39,13 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
         | PostgresStatus::Unknown { .. }
         | PostgresStatus::Unresponsive { .. }
         | PostgresStatus::Starting { .. } => !view.set.is_empty,
-        PostgresStatus::Empty
-        | PostgresStatus::Unusable { .. }
-        | PostgresStatus::Stopped(_)
-        | PostgresStatus::Stopping => false,
+        // A planned shutdown keeps the lease until its shutdown checkpoint is written.
+        PostgresStatus::Stopping => {
+            !view.set.is_empty && view.busy.is_some_and(|busy| busy.with == "stop")
+        }
+        PostgresStatus::Empty | PostgresStatus::Unusable { .. } | PostgresStatus::Stopped(_) => {
+            false
+        }
     };
     is_alive.then_some(reign.epoch)
 }
