@@ -173,6 +173,21 @@ groups:
             The Raft leader {{ $labels.name }} has not heard member {{ $labels.member }} for a minute.
           runbook_url: member-will-not-rejoin.md
 
+      # The excluded checks have alerts of their own.
+      - alert: MatriarchCheckFailed
+        expr: >-
+          max by (scope, member, check) (
+            clusterd_check_failed{check!~"quorum|primary|synchronous-standbys|daemon|postgres|data-volume"}
+          ) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Check {{ $labels.check }} fails in {{ $labels.scope }}'
+          description: >-
+            A failover may not work. Run `clusterctl doctor` for the cause and the next step.
+          runbook_url: check-failed.md
+
       # A majority is floor(voters / 2) + 1. A group that never had more (one or two voters) is not told
       # of every minute: somebody must have been lost.
       - alert: MatriarchQuorumAtRisk

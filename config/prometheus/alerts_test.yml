@@ -1109,3 +1109,25 @@ tests:
               description: "b1 of site_b runs as a standby and has not streamed for 2 minutes."
               runbook_url: member-will-not-rejoin.md
               summary: "Standby b1 does not stream"
+
+  - name: a failed check fires once, unless it is brief or has its own alert
+    interval: 30s
+    input_series:
+      - series: 'clusterd_check_failed{scope="main",name="m1",member="m3",check="state-volume"}'
+        values: '0 1 0 0 1+0x9 0+0x9'
+      - series: 'clusterd_check_failed{scope="main",name="m2",member="m3",check="state-volume"}'
+        values: '0 1 0 0 1+0x9 0+0x9'
+      - series: 'clusterd_check_failed{scope="main",name="m1",member="w",check="daemon"}'
+        values: '1+0x23'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="MatriarchCheckFailed",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
+      - expr: 'ALERTS{alertname="MatriarchCheckFailed",alertstate="firing"}'
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MatriarchCheckFailed",alertstate="firing",severity="warning",scope="main",member="m3",check="state-volume"}'
+            value: 1
+      - expr: 'ALERTS{alertname="MatriarchCheckFailed",alertstate="firing"}'
+        eval_time: 8m
+        exp_samples: []

@@ -44,7 +44,7 @@ pub struct Arguments {
 /// What applies to every command.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// gRPC addresses of members, tried in this order
+    /// gRPC addresses of members; the first that has a quorum is used
     #[arg(
         long,
         global = true,
@@ -105,6 +105,8 @@ pub enum Command {
     Topology(Watch),
     /// One screen for a bad night: primary, lease, tolerance, who could take over, why
     Status(Watch),
+    /// Check that the cluster is ready for a failover, and show how to fix each problem
+    Doctor,
     /// What would happen if the primary died now; of a member: why it is not promotable or in sync
     Explain(Explain),
     /// What happened: epochs, requests, and why
@@ -735,7 +737,7 @@ pub struct Replace {
 #[derive(Clone, Debug, Args)]
 #[group(id = "what", required = true, multiple = true, args = ["healthy", "primary", "streaming"])]
 pub struct Wait {
-    /// A primary accepts writes, every member is heard and does what it should
+    /// A primary accepts writes, all standbys stream, the synchronous ones are set, and no check fails
     #[arg(long)]
     pub healthy: bool,
     /// This member is the primary and accepts writes
@@ -975,12 +977,21 @@ pub struct RestoreSnapshot {
 /// `local`.
 #[derive(Clone, Debug, Args)]
 pub struct Local {
+    /// Config file or directory of the daemon [default: /etc/clusterd/clusterd.toml]
+    #[arg(
+        long,
+        global = true,
+        value_name = "PATH",
+        env = "CLUSTERD_CONFIG",
+        hide_env_values = true
+    )]
+    pub config: Option<PathBuf>,
     /// What to do.
     #[command(subcommand)]
     pub command: LocalCommand,
 }
 
-/// What to do with the member on this host. Without --endpoints it is localhost:8009.
+/// What to do with the member on this host.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LocalCommand {
     /// Hands the primary over if it is here, then stops PostgreSQL

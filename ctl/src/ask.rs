@@ -150,9 +150,8 @@ impl Attempt<'_> {
         self.client.authorised(())?;
         let mut turn = 0;
         loop {
-            let order = rotated(self.client.endpoints(), turn);
+            let answer = tokio::time::timeout_at(self.deadline, self.once(turn)).await;
             turn += 1;
-            let answer = tokio::time::timeout_at(self.deadline, self.once(&order)).await;
             match answer {
                 Ok(Ok(Some(last))) => return Ok(last),
                 // The stream ended early, or nobody could record it: ask again with the same id.
@@ -192,9 +191,10 @@ impl Attempt<'_> {
     }
 
     /// One connection. `None`: it ended before the request did.
-    async fn once(&mut self, order: &[String]) -> Result<Option<AskProgress>, Stop> {
+    async fn once(&mut self, turn: usize) -> Result<Option<AskProgress>, Stop> {
+        let order = rotated(&self.client.best_first().await?, turn);
         let mut nobody = Stop::new(Kind::Unreachable, "no member answered");
-        for address in order {
+        for address in &order {
             let mut admin = match self.client.connect(address).await {
                 Ok(admin) => admin,
                 Err(stop) if stop.kind == Kind::Unreachable => {

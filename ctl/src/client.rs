@@ -1,12 +1,17 @@
-//! Talks to the cluster: tries every endpoint, and any member answers.
+//! Talks to the cluster: any member answers, and one that has a quorum is preferred.
 //!
 //! Repeated are reads, and `Ask`, whose request id is chosen here: asking again with the same id does
 //! nothing twice. Every other change goes to one member that could be connected to, and is never sent
 //! again.
 
 use std::future::Future;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cluster_core::model::address::Address;
+use cluster_proto::v1;
 use cluster_proto::v1::admin_client::AdminClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -14,6 +19,7 @@ use tonic::{Code, Request, Status};
 
 use crate::exit::{Kind, Stop};
 use crate::places::Places;
+use crate::quorum;
 
 /// How long one member may take to be connected to.
 const CONNECT_LIMIT: Duration = Duration::from_millis(1500);
@@ -29,12 +35,89 @@ pub type Admin = AdminClient<Channel>;
 #[derive(Clone)]
 pub struct Client {
     places: Places,
+    route: Route,
+    /// The last view was stale, and the warning has been printed.
+    was_stale: Arc<AtomicBool>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// The member with the best view.
+    Cluster,
+    /// One member over TCP, with or without a quorum.
+    Direct,
+    /// The admin socket of the member on this host.
+    Socket,
 }
 
 impl Client {
     /// Connects to nobody yet.
     pub fn new(places: Places) -> Self {
-        Self { places }
+        Self {
+            places,
+            route: Route::Cluster,
+            was_stale: Arc::default(),
+        }
+    }
+
+    /// A client of one particular member.
+    pub fn direct(places: Places) -> Self {
+        Self {
+            route: Route::Direct,
+            ..Self::new(places)
+        }
+    }
+
+    /// A client of the daemon that listens on this Unix socket.
+    pub fn on_socket(path: &Path) -> Self {
+        let places = Places {
+            endpoints: vec![path.display().to_string()],
+            token: None,
+            tls: None,
+        };
+        Self {
+            route: Route::Socket,
+            ..Self::new(places)
+        }
+    }
+
+    /// Chooses a member, and warns on stderr when its view becomes stale.
+    async fn best(&self) -> Result<(String, v1::Status), Stop> {
+        let (address, status) = quorum::best_member(self).await?;
+        let is_stale = quorum::is_stale(&status);
+        if !self.was_stale.swap(is_stale, Ordering::Relaxed) && is_stale {
+            eprintln!(
+                "clusterctl: warning: stale view: {} reaches only {} of {} voters",
+                status.answered_by, status.voters_up, status.voters_total
+            );
+        }
+        Ok((address, status))
+    }
+
+    /// The status according to the member with the best view.
+    ///
+    /// # Errors
+    /// No member answered.
+    pub async fn status(&self) -> Result<v1::Status, Stop> {
+        Ok(self.best().await?.1)
+    }
+
+    /// The endpoints, starting with the member that has the best view.
+    ///
+    /// # Errors
+    /// No member answered.
+    pub async fn best_first(&self) -> Result<Vec<String>, Stop> {
+        let mut order = self.places.endpoints.clone();
+        if self.route == Route::Cluster {
+            let (best, _) = self.best().await?;
+            order.sort_by_key(|address| *address != best);
+        }
+        Ok(order)
+    }
+
+    pub(crate) async fn status_of(&self, address: &str) -> Result<v1::Status, Stop> {
+        let mut admin = self.connect(address).await?;
+        bounded_read(address, admin.get_status(v1::GetStatusRequest {})).await
     }
 
     /// Where it looks.
@@ -61,7 +144,9 @@ impl Client {
     /// It cannot be reached, or the certificates will not do.
     pub async fn channel(&self, address: &str) -> Result<Channel, Stop> {
         let unreachable = |why: String| Stop::new(Kind::Unreachable, format!("{address}: {why}"));
-        let scheme = if self.places.tls.is_some() {
+        let scheme = if self.route == Route::Socket {
+            "unix"
+        } else if self.places.tls.is_some() {
             "https"
         } else {
             "http"
@@ -75,6 +160,11 @@ impl Client {
         if let Some(tls) = &self.places.tls {
             let mut config =
                 ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.authority));
+            // The host of the URI would keep the brackets of an IPv6 address.
+            let host = || Some(address.parse::<Address>().ok()?.host().to_owned());
+            if let Some(name) = tls.server_name.clone().or_else(host) {
+                config = config.domain_name(name);
+            }
             if let Some((certificate, key)) = &tls.identity {
                 config = config.identity(Identity::from_pem(certificate, key));
             }
@@ -95,6 +185,9 @@ impl Client {
     /// # Errors
     /// There is no token, or it cannot be sent.
     pub fn authorised<T>(&self, message: T) -> Result<Request<T>, Stop> {
+        if self.route == Route::Socket {
+            return Ok(Request::new(message));
+        }
         let Some(token) = &self.places.token else {
             return Err(Stop::new(
                 Kind::NotAllowed,
@@ -135,7 +228,7 @@ impl Client {
         Answer: Future<Output = Result<tonic::Response<T>, Status>>,
     {
         let mut tried = Vec::new();
-        for address in &self.places.endpoints {
+        for address in &self.best_first().await? {
             let channel = match self.channel(address).await {
                 Ok(channel) => channel,
                 Err(stop) if stop.kind == Kind::Unreachable => {
@@ -144,13 +237,9 @@ impl Client {
                 }
                 Err(stop) => return Err(stop),
             };
-            match tokio::time::timeout(READ_LIMIT, call(channel)).await {
-                Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                Ok(Err(status)) if is_elsewhere_better(&status) => {
-                    tried.push(format!("{address}: {}", status.message()));
-                }
-                Ok(Err(status)) => return Err(Stop::from_status(&status)),
-                Err(_) => tried.push(format!("{address}: connected, but no answer")),
+            match bounded_read(address, call(channel)).await {
+                Err(stop) if stop.kind == Kind::Unreachable => tried.push(stop.text),
+                answer => return answer,
             }
         }
         Err(nobody(&tried))
@@ -196,7 +285,7 @@ impl Client {
         let limit = limit.unwrap_or(CHANGE_LIMIT);
         let unknown = |text: String| Err(Stop::new(Kind::TimedOut, text));
         let mut tried = Vec::new();
-        for address in &self.places.endpoints {
+        for address in &self.best_first().await? {
             let channel = match self.channel(address).await {
                 Ok(channel) => channel,
                 Err(stop) if stop.kind == Kind::Unreachable => {
@@ -230,7 +319,21 @@ impl Client {
     }
 }
 
-fn nobody(tried: &[String]) -> Stop {
+/// Waits for the answer to a read. The error is `Unreachable` if another member should be tried.
+async fn bounded_read<T>(
+    address: &str,
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, Stop> {
+    let why = match tokio::time::timeout(READ_LIMIT, call).await {
+        Ok(Ok(answer)) => return Ok(answer.into_inner()),
+        Ok(Err(status)) if is_elsewhere_better(&status) => status.message().to_owned(),
+        Ok(Err(status)) => return Err(Stop::from_status(&status)),
+        Err(_) => "connected, but no answer".to_owned(),
+    };
+    Err(Stop::new(Kind::Unreachable, format!("{address}: {why}")))
+}
+
+pub(crate) fn nobody(tried: &[String]) -> Stop {
     Stop::new(
         Kind::Unreachable,
         format!("no member answered ({})", tried.join("; ")),

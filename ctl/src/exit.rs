@@ -13,7 +13,8 @@ Exit codes:
   4  no member could be reached; nothing changed
   5  timed out: how it ended, or will end, is unknown
   6  not allowed: the token is missing or wrong; nothing changed
-  7  begun and failed; the message says what is so now";
+  7  begun and failed; the message says what is so now
+  8  doctor: a check did not pass";
 
 /// A kind of ending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +33,8 @@ pub enum Kind {
     NotAllowed,
     /// Begun and failed.
     Failed,
+    /// A readiness check did not pass.
+    NotReady,
 }
 
 impl Kind {
@@ -45,6 +48,7 @@ impl Kind {
             Kind::TimedOut => 5,
             Kind::NotAllowed => 6,
             Kind::Failed => 7,
+            Kind::NotReady => 8,
         }
     }
 
@@ -58,6 +62,7 @@ impl Kind {
             Kind::TimedOut => "timed out",
             Kind::NotAllowed => "not allowed",
             Kind::Failed => "failed",
+            Kind::NotReady => "not ready",
         }
     }
 }
@@ -138,6 +143,7 @@ mod tests {
             Kind::TimedOut,
             Kind::NotAllowed,
             Kind::Failed,
+            Kind::NotReady,
         ];
         let codes: std::collections::BTreeSet<u8> = kinds.iter().map(|kind| kind.code()).collect();
         assert_eq!(codes.len(), kinds.len());

@@ -11,5 +11,6 @@ pub mod confirm;
 pub mod exit;
 pub mod output;
 pub mod places;
+pub mod quorum;
 pub mod time;
 pub mod view;

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use cluster_core::model::address::Address;
 use serde::Deserialize;
 
 use crate::args::Global;
@@ -28,6 +29,8 @@ pub struct Tls {
     pub authority: Vec<u8>,
     /// Certificate and key to show.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
+    /// The name to verify in the member's certificate; `None` uses the host of the endpoint.
+    pub server_name: Option<String>,
 }
 
 /// Everything needed to reach the cluster.
@@ -45,7 +48,7 @@ fn usage(text: impl Into<String>) -> Stop {
     Stop::new(Kind::Usage, text)
 }
 
-fn read(what: &str, path: &Path) -> Result<Vec<u8>, Stop> {
+pub(crate) fn read(what: &str, path: &Path) -> Result<Vec<u8>, Stop> {
     std::fs::read(path).map_err(|error| {
         usage(format!(
             "{what}: could not read {}: {error}",
@@ -88,10 +91,7 @@ impl Places {
             endpoints = vec![LOCAL.to_owned()];
         }
         for endpoint in &endpoints {
-            let port = endpoint
-                .rsplit_once(':')
-                .and_then(|(_, port)| port.parse::<u16>().ok());
-            if port.is_none() || endpoint.contains('/') {
+            if endpoint.parse::<Address>().is_err() {
                 return Err(usage(format!(
                     "endpoint `{endpoint}` is not of the form host:port"
                 )));
@@ -116,6 +116,7 @@ impl Places {
             }
             None => None,
             Some(path) => Some(Tls {
+                server_name: None,
                 authority: read("--tls-ca", &path)?,
                 identity: match (tls_cert, tls_key) {
                     (Some(certificate), Some(key)) => {
@@ -148,7 +149,7 @@ fn load(path: &Path) -> Result<File, Stop> {
     toml::from_str(&text).map_err(|error| usage(format!("{}: {error}", path.display())))
 }
 
-fn read_token(path: &Path) -> Result<String, Stop> {
+pub(crate) fn read_token(path: &Path) -> Result<String, Stop> {
     let bytes = read("--token-file", path)?;
     // As the members read theirs, which may have a byte order mark before it.
     let text = String::from_utf8_lossy(&bytes);

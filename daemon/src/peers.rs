@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_core::change::{Command, Rejected};
+use cluster_core::model::address::without_brackets;
 use cluster_core::model::state::Identity;
 use cluster_core::model::{MemberName, MemberReport, Settings};
 use cluster_proto::v1;
@@ -267,7 +268,9 @@ fn connect_lazily(
         .keep_alive_timeout(CONNECTION_LIMIT)
         .keep_alive_while_idle(false);
     if let Some(tls) = tls {
-        endpoint = endpoint.tls_config(tls)?;
+        // The host of the URI would keep the brackets of an IPv6 address.
+        let host = without_brackets(endpoint.uri().host().unwrap_or_default()).to_owned();
+        endpoint = endpoint.tls_config(tls.domain_name(host))?;
     }
     Ok(endpoint.connect_lazy())
 }

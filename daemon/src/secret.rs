@@ -6,9 +6,12 @@
 use std::fmt;
 use std::fmt::Write as _;
 use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use ipnet::IpNet;
 use ring::hmac;
+use tokio::time::Instant;
 
 /// Metadata key that carries the proof.
 pub const PROOF_KEY: &str = "clusterd-proof";
@@ -16,10 +19,14 @@ pub const PROOF_KEY: &str = "clusterd-proof";
 /// Fewest bytes a secret may have.
 pub const SECRET_LEAST: usize = 16;
 
+/// A member with another secret calls many times a second.
+const LOG_MISMATCH_EVERY: Duration = Duration::from_secs(60);
+
 /// The cluster's own secret, the same on every member.
 #[derive(Clone)]
 pub struct ClusterSecret {
     key: hmac::Key,
+    mismatch_logged: Arc<Mutex<Option<Instant>>>,
 }
 
 impl fmt::Debug for ClusterSecret {
@@ -48,6 +55,7 @@ impl ClusterSecret {
     pub fn new(bytes: &[u8]) -> ClusterSecret {
         ClusterSecret {
             key: hmac::Key::new(hmac::HMAC_SHA256, bytes),
+            mismatch_logged: Arc::default(),
         }
     }
 
@@ -61,7 +69,7 @@ impl ClusterSecret {
         })
     }
 
-    /// Whether `proof` is the proof for `call`; compared in constant time.
+    /// Whether `proof` is the proof for `call`; compared in constant time. A mismatch is logged.
     pub fn is_proven(&self, call: &Call<'_>, proof: &str) -> bool {
         let bytes: Option<Vec<u8>> = (0..proof.len())
             .step_by(2)
@@ -71,7 +79,31 @@ impl ClusterSecret {
                     .and_then(|pair| u8::from_str_radix(pair, 16).ok())
             })
             .collect();
-        bytes.is_some_and(|tag| hmac::verify(&self.key, message(call).as_bytes(), &tag).is_ok())
+        let is_proven = bytes
+            .is_some_and(|tag| hmac::verify(&self.key, message(call).as_bytes(), &tag).is_ok());
+        if !is_proven {
+            self.log_mismatch(call.from);
+        }
+        is_proven
+    }
+
+    fn log_mismatch(&self, from: &str) {
+        let mut logged = self
+            .mismatch_logged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if logged.is_some_and(|at| at.elapsed() < LOG_MISMATCH_EVERY) {
+            return;
+        }
+        *logged = Some(Instant::now());
+        drop(logged);
+        // The caller is not authenticated, so its name is arbitrary text.
+        let from: String = from.escape_default().take(64).collect();
+        tracing::warn!(
+            from,
+            reason = "secret-mismatch",
+            "rejected a call made with a different cluster secret; security.cluster_secret must be the same on every member"
+        );
     }
 }
 

@@ -674,6 +674,14 @@ async fn every_change_needs_the_token_and_reads_do_not() {
         by: by(),
         ..Default::default()
     };
+    let live = client
+        .replace_member(with_token(TOKEN, replace.clone()))
+        .await;
+    let error = live.expect_err("b is running");
+    assert!(error.message().contains("clusterctl reinit b"), "{error}");
+    let mut lost = (*world.now()).clone();
+    Arc::make_mut(&mut lost.reports).remove(&name("b"));
+    world.show(lost);
     client
         .replace_member(with_token(TOKEN, replace))
         .await

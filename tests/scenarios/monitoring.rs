@@ -128,7 +128,7 @@ fn series(text: &str) -> Series {
         labels.extend(
             pairs
                 .filter_map(|pair| pair.split_once('='))
-                .map(|(label, _)| label.trim().to_owned()),
+                .map(|(label, _)| label.trim().trim_end_matches('!').to_owned()),
         );
     }
     found

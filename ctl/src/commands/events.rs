@@ -183,7 +183,7 @@ impl Reader<'_> {
     /// The first member that begins to tell.
     async fn any(&self) -> Result<(String, Streaming<v1::FollowEventsReply>), Stop> {
         let mut tried = Vec::new();
-        for address in self.context.client.endpoints() {
+        for address in &self.context.client.best_first().await? {
             match self.ask(address).await {
                 Ok(stream) => return Ok((address.clone(), stream)),
                 Err(stop) if stop.kind == Kind::Usage => return Err(stop),

@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use cluster_core::model::address::Address;
+
 use crate::output::{Align, Paint, Report, table};
 use crate::view::{MemberView, StatusView};
 
@@ -262,9 +264,9 @@ fn scheduled_restart(member: &MemberView, status: &StatusView) -> String {
 /// The host clients connect to; with the port when any differs from 5432 or a host occurs twice.
 fn host(member: &MemberView, status: &StatusView) -> String {
     let split = |address: &str| -> (String, String) {
-        match address.rsplit_once(':') {
-            Some((host, port)) => (host.to_owned(), port.to_owned()),
-            None => (address.to_owned(), String::new()),
+        match address.parse::<Address>() {
+            Ok(address) => (address.host().to_owned(), address.port().to_string()),
+            Err(_) => (address.to_owned(), String::new()),
         }
     };
     if member.postgres.is_empty() {

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod bundle;
+pub mod doctor;
 pub mod dr;
 pub mod events;
 pub mod explain;
@@ -26,8 +27,6 @@ pub mod wait;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
-
-use cluster_proto::v1;
 
 use crate::args::{
     Arguments, Command, DrCommand, Format, Global, MaintenanceCommand, MembersCommand, Snapshot,
@@ -60,13 +59,9 @@ impl Context {
         })
     }
 
-    /// The cluster as some member sees it.
+    /// The cluster as seen by a member that has a quorum, if there is one.
     pub(crate) async fn status(&self) -> Result<StatusView, Stop> {
-        let answer = self
-            .client
-            .read(|mut admin| async move { admin.get_status(v1::GetStatusRequest {}).await })
-            .await?;
-        Ok(StatusView::from(&answer))
+        Ok(StatusView::from(&self.client.status().await?))
     }
 
     fn write(&self, report: &Report) -> Result<(), Stop> {
@@ -109,7 +104,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
         return import_patroni::run(args)?.write(arguments.global.output);
     }
     if let Command::Local(local) = &arguments.command {
-        return local::run(&arguments.global, &local.command).await;
+        return local::run(&arguments.global, local).await;
     }
     if let Command::Snapshot(Snapshot {
         command: SnapshotCommand::Restore(args),
@@ -142,6 +137,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
                 .await
         }
         Command::Status(watch) => context.show(watch, status::report).await,
+        Command::Doctor => doctor::run(&context).await,
         Command::Explain(args) => {
             let member = args.member.unwrap_or_default();
             context

@@ -3,6 +3,8 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use cluster_core::model::address::Address;
+
 use super::{Context, other};
 use crate::args::{Format, Query};
 use crate::exit::{Kind, Stop};
@@ -54,9 +56,9 @@ fn connection(place: &str, args: &Query) -> String {
 async fn place_of(context: &Context, name: &str) -> Result<String, Stop> {
     let status = context.status().await?;
     let member = status.member(name);
-    let address = member.and_then(|member| member.postgres.rsplit_once(':'));
+    let address = member.and_then(|member| member.postgres.parse::<Address>().ok());
     match address {
-        Some((host, port)) => Ok(format!("host={host} port={port}")),
+        Some(address) => Ok(format!("host={} port={}", address.host(), address.port())),
         None => Err(Stop::new(
             Kind::Refused,
             format!("there is no member `{name}` with a PostgreSQL (see `clusterctl list`)"),

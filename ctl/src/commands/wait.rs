@@ -65,6 +65,9 @@ pub async fn until(
 /// What is not as wanted, each as a phrase.
 pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
     let mut missing = Vec::new();
+    if status.is_stale {
+        missing.push("a member that has a quorum".to_owned());
+    }
     let is_open = status
         .reign
         .as_ref()
@@ -105,6 +108,12 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
         }
         for member in status.members.iter().filter(|member| member.busy.is_some()) {
             missing.push(format!("the end of long work on {}", member.name));
+        }
+        if status.confirming.is_settling {
+            missing.push("a stable set of synchronous standbys".to_owned());
+        }
+        for check in status.failed_checks() {
+            missing.push(format!("a fix for {} {}", check.subject(), check.summary()));
         }
     }
     missing

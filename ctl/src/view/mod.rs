@@ -2,6 +2,7 @@
 //! whatever the wire does. LSNs are text here, as PostgreSQL prints them.
 
 mod backups;
+mod checks;
 mod history;
 mod members;
 mod requests;
@@ -11,6 +12,7 @@ mod status;
 use cluster_core::model::Lsn;
 
 pub use backups::{AuditView, BackupRunView, BackupsView, ObjectiveView, VerificationView};
+pub use checks::CheckView;
 pub use history::{EventView, HistoryView};
 pub use members::{ArchiveView, BusyView, MaintenanceView, MemberView, PendingView, ProbeView};
 pub use requests::{RequestView, ScheduleView, step_word};

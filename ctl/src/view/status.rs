@@ -4,6 +4,7 @@ use cluster_proto::v1;
 use serde::Serialize;
 
 use super::backups::{AuditView, BackupsView, ObjectiveView};
+use super::checks::CheckView;
 use super::members::{MaintenanceView, MemberView};
 use super::requests::{RequestView, ScheduleView};
 use super::{lsn, some};
@@ -52,6 +53,9 @@ pub struct StatusView {
     pub audit: Option<AuditView>,
     pub joiners: Vec<JoinerView>,
     pub standby_cluster: Option<String>,
+    pub checks: Vec<CheckView>,
+    /// The member that answered has no quorum.
+    pub is_stale: bool,
 }
 
 impl From<&v1::Status> for StatusView {
@@ -112,6 +116,8 @@ impl From<&v1::Status> for StatusView {
             objectives: status.objectives.iter().map(ObjectiveView::from).collect(),
             audit: status.audit.as_ref().map(AuditView::from),
             standby_cluster: status.standby_cluster.clone(),
+            checks: status.checks.iter().map(CheckView::from).collect(),
+            is_stale: crate::quorum::is_stale(status),
             joiners: status.joiners.iter().map(JoinerView::from).collect(),
         }
     }
@@ -139,6 +145,11 @@ impl From<&v1::Joiner> for JoinerView {
 }
 
 impl StatusView {
+    /// The checks that found something broken.
+    pub fn failed_checks(&self) -> impl Iterator<Item = &CheckView> {
+        self.checks.iter().filter(|check| check.has_failed())
+    }
+
     /// The member of this name.
     pub fn member(&self, name: &str) -> Option<&MemberView> {
         self.members.iter().find(|member| member.name == name)
@@ -159,6 +170,7 @@ pub struct ConfirmingView {
     pub is_proven: bool,
     pub proposed: Option<u64>,
     pub members: Vec<String>,
+    pub is_settling: bool,
     pub writes_wait: bool,
     pub survivable_standbys: Option<u32>,
     pub survivable_with_primary: Option<u32>,
@@ -174,6 +186,7 @@ impl From<&v1::Confirming> for ConfirmingView {
             is_proven: found.is_proven,
             proposed: found.proposed,
             members: found.members.clone(),
+            is_settling: found.is_settling,
             writes_wait: found.writes_wait,
             survivable_standbys: found.survivable_standbys,
             survivable_with_primary: found.survivable_with_primary,

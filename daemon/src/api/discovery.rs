@@ -35,7 +35,7 @@ fn endpoint(facts: &Facts<'_>) -> Option<v1::Endpoint> {
     let (host, port) = topology::host_and_port(&facts.member.addresses.postgres)?;
     Some(v1::Endpoint {
         member: facts.name.to_string(),
-        host: host.to_owned(),
+        host,
         port: port.into(),
     })
 }

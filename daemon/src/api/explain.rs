@@ -56,6 +56,21 @@ pub fn member(status: &v1::Status, it: &v1::MemberStatus) -> Vec<Line> {
     lines
 }
 
+/// The failed checks of a member. Not part of [`member`], which the public page shows: the messages
+/// contain paths and server errors.
+pub fn failed_checks(status: &v1::Status, member: &str) -> Vec<Line> {
+    let all = status.checks.iter();
+    all.filter(|check| check.member == member && check.result() == v1::CheckResult::Failed)
+        .map(|check| {
+            let text = format!(
+                "{}: {}. Next step: {}",
+                check.name, check.message, check.remedy
+            );
+            line("check-failed", text)
+        })
+        .collect()
+}
+
 fn heard(status: &v1::Status, it: &v1::MemberStatus) -> Option<Line> {
     match it.report_age_ms {
         None => Some(line(

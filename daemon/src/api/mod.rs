@@ -10,6 +10,7 @@ pub mod events;
 pub mod explain;
 pub mod health;
 pub mod http;
+mod local_socket;
 pub mod objectives;
 pub mod peer;
 pub mod planned;
@@ -38,7 +39,7 @@ use cluster_backup::rebuilt::{Planned, Standing};
 use cluster_core::model::restore::RestoreTarget;
 use cluster_core::model::{CataloguedBackup, MemberName};
 use cluster_proto::v1;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tonic::service::RoutesBuilder;
 use tonic::transport::server::TcpIncoming;
@@ -219,6 +220,7 @@ fn cause(error: &io::Error) -> String {
 pub struct Listeners {
     http: TcpListener,
     grpc: TcpListener,
+    local: Option<UnixListener>,
 }
 
 impl Listeners {
@@ -229,7 +231,11 @@ impl Listeners {
     pub async fn open(options: &Options) -> Result<Listeners, Error> {
         let http = open("listen.http", &options.http).await?;
         let grpc = open("listen.grpc", &options.grpc).await?;
-        Ok(Listeners { http, grpc })
+        Ok(Listeners {
+            http,
+            grpc,
+            local: None,
+        })
     }
 
     /// Where they listen: HTTP, gRPC.
@@ -295,6 +301,7 @@ impl Listeners {
         let services = (asks, followers);
         let grpc = serve_grpc(
             self.grpc,
+            self.local,
             &options,
             parts,
             services,
@@ -346,6 +353,7 @@ async fn serve_http(
 
 async fn serve_grpc(
     listener: TcpListener,
+    local: Option<UnixListener>,
     options: &Options,
     parts: Parts,
     (asks, followers): (asks::Asks, events::Followers),
@@ -409,16 +417,17 @@ async fn serve_grpc(
                 foresight: Arc::clone(&parts.foresight),
                 token: options.token.clone(),
             },
-        ))
-        .add_service(v1::admin_server::AdminServer::new(admin::AdminService {
-            asks,
-            lease: parts.lease,
-            local: parts.local,
-            try_settings: parts.try_settings,
-            foresight: parts.foresight,
-            backups: parts.backups,
-            token: options.token.clone(),
-        }));
+        ));
+    let admin = v1::admin_server::AdminServer::new(admin::AdminService {
+        asks,
+        lease: parts.lease,
+        local: parts.local,
+        try_settings: parts.try_settings,
+        foresight: parts.foresight,
+        backups: parts.backups,
+        token: options.token.clone(),
+    });
+    routes.add_service(admin.clone());
     (parts.extend)(&mut routes);
     let mut server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
@@ -432,6 +441,7 @@ async fn serve_grpc(
     // Streams of watchers never end by themselves, so there is no draining here.
     tokio::select! {
         served = serving => served.map_err(Error::from),
+        served = local_socket::serve(local, admin) => served.map_err(Error::from),
         () = stop => Ok(()),
     }
 }

@@ -1,7 +1,8 @@
 //! The rich answer of `GetStatus`, and the notes of a dry run: everything a person wants to know,
 //! gathered from the board. Pure.
 
-use cluster_core::decide::{self, Confirmer, Confirming};
+use cluster_core::decide::explain::{self, Check, Outcome};
+use cluster_core::decide::{self, Confirmer, Confirming, Reason};
 use cluster_core::model::lease::Moment;
 use cluster_core::model::{MemberKind, MemberName, PostgresStatus, RequestKind, RunKind};
 use cluster_proto::v1;
@@ -20,7 +21,7 @@ pub fn of(board: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1
     let identity = state.identity.as_ref();
     let primary = topology::open_primary(board, &all)
         .filter(|facts| *facts.name != board.me || board.serves_as_primary(lease));
-    let candidates = foresight.candidates(board);
+    let checks = board.look(now, explain::checks);
     let confirming = board.look(now, decide::confirming);
     let lease_left = lease_left(board, lease, &all);
     v1::Status {
@@ -43,11 +44,8 @@ pub fn of(board: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1
         lease_ms: wire::millis(board.times.lease),
         preset: state.settings.preset.word().to_owned(),
         mode: state.settings.mode.word().to_owned(),
-        verdicts: board
-            .verdicts
-            .iter()
-            .map(|line| wire::verdict_line(&AgedVerdict::of(line, now)))
-            .collect(),
+        verdicts: verdicts(board, now, &checks),
+        checks: checks.into_iter().map(wire::check).collect(),
         term: board.raft.term,
         raft_leader: raft_leader(board)
             .map(ToString::to_string)
@@ -67,14 +65,7 @@ pub fn of(board: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1
             .map(|(member, it)| wire::maintenance(member, it))
             .collect(),
         not_granted: board.not_granted.clone(),
-        candidates: candidates
-            .into_iter()
-            .map(|candidate| v1::Candidate {
-                member: candidate.member.to_string(),
-                is_eligible: candidate.reasons.is_empty(),
-                reasons: candidate.reasons,
-            })
-            .collect(),
+        candidates: candidates(board, now, foresight),
         applied_index: board.applied_index,
         maximum_lag_on_failover_bytes: state.settings.maximum_lag_on_failover_bytes,
         initializer: state
@@ -99,6 +90,39 @@ pub fn of(board: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1
         fence_in_ms: lease_left
             .map(|left| left.saturating_sub(wire::millis(board.times.stop_soft))),
     }
+}
+
+/// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is
+/// no longer reachable, or from an older release.
+fn verdicts(board: &Board, now: Moment, checks: &[Check]) -> Vec<v1::VerdictLine> {
+    let is_failing = checks
+        .iter()
+        .any(|check| matches!(check.outcome, Outcome::Failed(_)));
+    board
+        .verdicts
+        .iter()
+        .filter(|line| !is_failing || line.code != Reason::AllWell.code())
+        .map(|line| wire::verdict_line(&AgedVerdict::of(line, now)))
+        .collect()
+}
+
+/// The standbys that an automatic failover could promote, and the reasons against the others.
+fn candidates(board: &Board, now: Moment, foresight: &dyn Foresight) -> Vec<v1::Candidate> {
+    let obstacle = board.look(now, explain::obstacle);
+    let all = foresight.candidates(board).into_iter();
+    all.map(|mut candidate| {
+        if candidate.reasons.is_empty() {
+            candidate
+                .reasons
+                .extend(obstacle.as_ref().map(ToString::to_string));
+        }
+        v1::Candidate {
+            member: candidate.member.to_string(),
+            is_eligible: candidate.reasons.is_empty(),
+            reasons: candidate.reasons,
+        }
+    })
+    .collect()
 }
 
 fn joiner(board: &Board, asks: &Joiner) -> v1::Joiner {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cluster_core::model::address::Address;
 use cluster_core::model::lease::Moment;
 use cluster_core::model::member::{Member, PendingRestart};
 use cluster_core::model::{
@@ -355,10 +356,9 @@ impl Voters {
 }
 
 /// `host:port` taken apart; brackets of an IPv6 address are dropped.
-pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    Some((host, port.parse().ok()?)).filter(|_| !host.is_empty())
+pub fn host_and_port(address: &str) -> Option<(String, u16)> {
+    let address: Address = address.parse().ok()?;
+    Some((address.host().to_owned(), address.port()))
 }
 
 /// What a connection string should lead to.
@@ -376,7 +376,7 @@ pub enum DsnRole {
 pub fn dsn(board: &Board, now: Moment, role: DsnRole) -> Option<String> {
     let all = members(board, now);
     let primary = open_primary(board, &all).map(|facts| facts.name);
-    let mut places: Vec<(&MemberName, &str, u16)> = all
+    let mut places: Vec<(&MemberName, String, u16)> = all
         .iter()
         .filter(|facts| role != DsnRole::Primary || Some(facts.name) == primary)
         .filter_map(|facts| {
@@ -385,7 +385,7 @@ pub fn dsn(board: &Board, now: Moment, role: DsnRole) -> Option<String> {
         })
         .collect();
     places.sort_by_key(|(name, _, _)| (Some(*name) != primary, *name));
-    let hosts: Vec<&str> = places.iter().map(|(_, host, _)| *host).collect();
+    let hosts: Vec<&str> = places.iter().map(|(_, host, _)| host.as_str()).collect();
     let ports: Vec<String> = places.iter().map(|(_, _, port)| port.to_string()).collect();
     let attributes = match role {
         DsnRole::Any => " target_session_attrs=read-write",

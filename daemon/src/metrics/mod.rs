@@ -2,6 +2,7 @@
 //! outlives what it is about. The `patroni_*` names and values are Patroni's, to the letter.
 
 mod backups;
+mod checks;
 mod daemon;
 mod durability;
 mod patroni;
@@ -32,5 +33,6 @@ pub fn text(board: &Board, lease: &dyn LeaseView, wall: Duration) -> String {
     verifications(&mut sheet, &board.state);
     promised(&mut sheet, &objectives::of(board, lease.now(), wall));
     members(&mut sheet, board, lease.now());
+    checks::checks(&mut sheet, board, lease.now());
     sheet.text()
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster_core::model::address::without_brackets;
 use cluster_core::model::lease::LeaseTimes;
 use cluster_proto::v1;
 use cluster_proto::v1::raft_client::RaftClient;
@@ -102,7 +103,9 @@ impl Channels {
             .keep_alive_timeout(times.election_max)
             .keep_alive_while_idle(false);
         if let Some(tls) = tls {
-            endpoint = endpoint.tls_config(tls.clone())?;
+            // The host of the URI would keep the brackets of an IPv6 address.
+            let host = without_brackets(endpoint.uri().host().unwrap_or_default()).to_owned();
+            endpoint = endpoint.tls_config(tls.clone().domain_name(host))?;
         }
         let channel = endpoint.connect_lazy();
         channels.insert(address.to_owned(), channel.clone());

@@ -18,6 +18,7 @@ use std::time::Duration;
 use clusterd_guard::mutants::{self, Mutant};
 
 use super::durable;
+use super::reserve::{Free, Reserve};
 
 /// One change of a batch; the last one for a key counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +55,7 @@ pub struct SledRecords {
     // Closed before the file: fields are dropped in this order.
     database: sled::Db,
     file: Held,
-    path: PathBuf,
+    directory: PathBuf,
 }
 
 /// Sled's file, opened once more; dropped, it waits until sled has let go of it.
@@ -93,7 +94,7 @@ impl Drop for Held {
 
 /// Least room on the file system, in bytes, besides twice the batch: sled writes in segments of
 /// half a megabyte and may need several for one batch.
-const ROOM: u64 = 4 * 1024 * 1024;
+pub(super) const ROOM: u64 = 4 * 1024 * 1024;
 
 /// Memory sled may use for its cache, in bytes. The log itself is kept in memory by the log store,
 /// so sled is read only once, when it is opened.
@@ -130,7 +131,7 @@ fn open_database(directory: &Path, is_new: bool) -> io::Result<SledRecords> {
     Ok(SledRecords {
         database,
         file,
-        path,
+        directory: directory.to_owned(),
     })
 }
 
@@ -182,11 +183,13 @@ fn make_database(directory: &Path) -> io::Result<()> {
     durable::sync_parent(directory)
 }
 
-/// Refuses when the file system of `path` has no room for a batch of `bytes`.
+/// Fails if the database in the directory `path` has no space for a batch of `bytes`, even with the reserve.
 fn need_room(path: &Path, bytes: usize) -> io::Result<()> {
-    let system = rustix::fs::statvfs(path)?;
-    let left = system.f_bavail.saturating_mul(system.f_frsize);
     let need = ROOM.saturating_add(2 * bytes as u64);
+    if let Some(raft_dir) = path.parent() {
+        Reserve::in_directory(raft_dir).release_for_raft(need);
+    }
+    let left = Free::of(path)?.bytes;
     if left >= need {
         return Ok(());
     }
@@ -212,7 +215,7 @@ impl Records for SledRecords {
 
     fn write(&mut self, changes: Vec<Change>) -> io::Result<()> {
         let bytes = changes.iter().map(Change::size).sum();
-        need_room(&self.path, bytes)?;
+        need_room(&self.directory, bytes)?;
         guarded(|| {
             self.database
                 .apply_batch(batch(changes))

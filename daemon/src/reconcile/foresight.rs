@@ -35,13 +35,24 @@ fn sentences(assessment: &Assessment, dead: Option<&MemberName>) -> Vec<(String,
 
 impl Foresight for BoardForesight {
     fn explain(&self, board: &Board) -> Vec<(String, String)> {
-        let (verdict, assessment) = board.look(now(), decide::explain);
+        let (obstacle, (verdict, mut assessment)) = board.look(now(), |view| {
+            (decide::explain::obstacle(view), decide::explain(view))
+        });
         let dead = board.state.granted().map(|reign| &reign.holder);
-        let reason = verdict.reason();
-        let first = (
-            reason.code().to_owned(),
-            format!("If the primary died now: {reason}"),
-        );
+        let (code, text) = match obstacle {
+            Some(obstacle) => {
+                let blocked = assessment.candidates.drain(..);
+                assessment
+                    .refused
+                    .extend(blocked.map(|found| (found.seal.member, obstacle.to_string())));
+                (
+                    obstacle.code(),
+                    format!("Failover is not possible: {obstacle}"),
+                )
+            }
+            None => (verdict.reason().code(), verdict.reason().to_string()),
+        };
+        let first = (code.to_owned(), format!("If the primary died now: {text}"));
         std::iter::once(first)
             .chain(sentences(&assessment, dead))
             .collect()

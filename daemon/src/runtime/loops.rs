@@ -21,7 +21,7 @@ use crate::lease::now;
 use crate::peers::Peers;
 use crate::poolers::Poolers;
 use crate::postgres::{GuardSupervisor, Postgres};
-use crate::raft::ClusterStore;
+use crate::raft::{ClusterStore, Reserve};
 use crate::reconcile::act::{Actor, Repository};
 use crate::reconcile::backend::{Backend, LeaderWords, Reporter};
 use crate::reconcile::cluster_loop::{ClusterLoop, Founding};
@@ -29,6 +29,7 @@ use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::high_water::HighWater;
 use crate::reconcile::member_loop::{Introduction, Looked, MemberLoop, Outlets};
 use crate::reconcile::probes::{Chores, Findings};
+use crate::reconcile::readiness;
 use crate::reconcile::reports::Reports;
 use crate::reconcile::rule_keeper::{Kept, RuleKeeper};
 use crate::secret::ClusterSecret;
@@ -67,6 +68,7 @@ pub(super) struct Built<'a> {
     pub(super) callbacks: Callbacks,
     pub(super) poolers: Poolers,
     pub(super) anew: Anew,
+    pub(super) reserve: Reserve,
 }
 
 /// What runs.
@@ -138,7 +140,7 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
     });
     late.set(Arc::clone(&backend));
 
-    let times = config.settings.times();
+    let times = store.timers();
     let (renew_limit, renew_limits) = watch::channel(times.renew * 2);
     tokio::spawn(Arc::clone(&backend).send_renewals(lease.clone(), prepared.orders, renew_limits));
     tokio::spawn(follow_times(store.clone(), lease.clone(), renew_limit));
@@ -160,6 +162,15 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         audited.subscribe(),
         restoring.subscribe(),
         (reads_repository(config), backs_up_primary_only(config)),
+    ));
+    built.beside.spawn(readiness::watch_state_volume(
+        config.state_dir.clone(),
+        built.reserve,
+        Arc::clone(&findings),
+    ));
+    tokio::spawn(readiness::watch_raft_timers(
+        store.clone(),
+        Arc::clone(&findings),
     ));
     let hold = Hold {
         release: watch::Sender::new(false),
@@ -213,10 +224,8 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
             kept: kept.clone(),
         };
         let shutdown = built.shutdown.clone();
-        let marks = high_water.clone().keep(durable.clone(), seen.subscribe());
         let start = released(hold.release.subscribe(), async move {
             chores.start();
-            tokio::spawn(marks);
             keeper.run(shutdown).await;
         });
         built.beside.spawn(start);

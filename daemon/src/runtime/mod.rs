@@ -65,6 +65,8 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
         anew,
     } = given;
     // Disk. (The ports were tried before anything was made: see startup.)
+    let reserve = raft::Reserve::in_directory(&config.state_dir.join("raft"));
+    reserve.release_for_state_files();
     let durable = DurableRecord::open(&config.state_dir)?;
     let (stop, shutdown) = watch::channel(false);
     let daemon_start = format!("{:016x}", rand::random::<u64>());
@@ -133,7 +135,8 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
             .map(|token| token.only_from(config.security.write_allowlist.clone())),
         secret: secret.clone(),
     };
-    let listeners = Listeners::open(&options).await?;
+    let mut listeners = Listeners::open(&options).await?;
+    listeners.open_local(&config.state_dir);
     let parts = api::Parts {
         board: board.subscribe(),
         lease: Arc::new(prepared.lease.clone()),
@@ -207,6 +210,7 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
         callbacks: callbacks.clone(),
         poolers,
         anew,
+        reserve,
     });
     snapshot::start(snapshots, shutdown.clone())?;
     tracing::info!(node = %store.identity().node_id, "serves");

@@ -1,5 +1,6 @@
 //! What a status tells of the cluster and its members.
 
+use cluster_core::decide::explain::{Check, Outcome};
 use cluster_core::decide::{Blocked, Confirming};
 use cluster_core::model::member::{Busy, Health, Probe};
 use cluster_core::model::settings::Mode;
@@ -86,6 +87,7 @@ pub fn confirming(found: &Confirming, mode: Mode) -> v1::Confirming {
     v1::Confirming {
         wanted_k: found.wanted_k,
         in_force: found.in_force.as_ref().map(rule),
+        is_settling: found.is_settling,
         is_proven: found.is_proven,
         proposed: found.proposed.map(|id| id.0),
         members: found.names().map(ToString::to_string).collect(),
@@ -146,4 +148,24 @@ pub fn probes(health: &Health) -> Vec<v1::Probe> {
             has_failed: probe.has_failed,
         })
         .collect()
+}
+
+/// A readiness check, encoded.
+pub fn check(check: Check) -> v1::Check {
+    let (result, problem) = match check.outcome {
+        Outcome::Passed => (v1::CheckResult::Passed, None),
+        Outcome::Failed(problem) => (v1::CheckResult::Failed, Some(problem)),
+        Outcome::Warning(problem) => (v1::CheckResult::Warning, Some(problem)),
+        Outcome::Unknown(problem) => (v1::CheckResult::Unknown, Some(problem)),
+    };
+    let (message, remedy) = problem
+        .map(|problem| (problem.message, problem.remedy))
+        .unwrap_or_default();
+    v1::Check {
+        name: check.name,
+        member: name_or_empty(check.member.as_ref()),
+        result: result.into(),
+        message,
+        remedy,
+    }
 }

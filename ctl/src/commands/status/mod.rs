@@ -53,6 +53,7 @@ pub fn render(status: &StatusView, since: Option<u64>, now: u64, paint: Paint) -
         paint,
     };
     screen.head(status, since, now);
+    screen.problems(status);
     screen.blocked(status);
     screen.members(status);
     screen.candidates(status);
@@ -114,6 +115,14 @@ impl Screen {
         };
         let title = self.paint.heading(&title);
         let _ = writeln!(self.text, "{title}, as {} sees it\n", status.answered_by);
+        if status.is_stale {
+            let text = format!(
+                "{} cannot reach a quorum; this view may be out of date",
+                status.answered_by
+            );
+            let text = self.paint.bad(&text);
+            self.line("STALE", &text);
+        }
         let primary = self.primary(status, since, now);
         self.line("Primary", &primary);
         if let Some(pause) = &status.pause {
@@ -163,8 +172,11 @@ impl Screen {
                 length(status.lease_ms)
             ),
         };
-        self.line("Lease", &lease);
-        self.durability(status);
+        // Both are derived from the primary's latest report, which a stale view lacks.
+        if !status.is_stale {
+            self.line("Lease", &lease);
+            self.durability(status);
+        }
         self.archive(status, now);
         self.backups(status, now);
         self.slots(status);
@@ -202,6 +214,11 @@ impl Screen {
         let Some(name) = &status.primary else {
             let holder = status.reign.as_ref().map(|reign| reign.holder.as_str());
             let text = match (holder, &status.initializer) {
+                (Some(holder), _) if status.is_stale => {
+                    format!(
+                        "UNKNOWN; none unless other members have a quorum (the last one was {holder})"
+                    )
+                }
                 (Some(holder), _) => {
                     format!("NONE; writes are stopped (the last one was {holder})")
                 }
@@ -219,6 +236,21 @@ impl Screen {
             let _ = write!(text, " since {} ({age})", moment(since));
         }
         text
+    }
+
+    fn problems(&mut self, status: &StatusView) {
+        if status.failed_checks().next().is_some() {
+            self.heading("Problems");
+        }
+        for check in status.failed_checks() {
+            let line = self
+                .paint
+                .bad(&format!("{:<12} {}", check.subject(), check.summary()));
+            self.item(&line);
+            if let Some(remedy) = &check.remedy {
+                self.item(&format!("{:<12} Next step: {remedy}", ""));
+            }
+        }
     }
 
     fn verdicts(&mut self, status: &StatusView) {

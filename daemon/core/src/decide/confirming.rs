@@ -39,6 +39,8 @@ pub struct Confirming {
     pub is_proven: bool,
     /// Proposed, and not activated yet.
     pub proposed: Option<RuleId>,
+    /// The set of synchronous standbys is changing, or a newly connected standby is about to join it.
+    pub is_settling: bool,
     /// Every standby, by name.
     pub standbys: Vec<Confirmer>,
     /// Fewer confirm than the rule in force asks for: writes wait.
@@ -66,8 +68,16 @@ pub fn confirming(view: &ClusterView) -> Confirming {
         .filter(|it| it.confirms)
         .map(|it| it.member.clone())
         .collect();
+    let wanted_k = view.state.settings.wanted_k();
+    // A standby that has failed before is on probation for much longer.
+    let is_new = |standby: &StandbyFacts| {
+        standby.priority > 0 && standby.proven_for.is_none() && !standby.has_failed
+    };
+    let expects_more = wanted_k > 0 && sync.is_some() && facts_of(view, sync).values().any(is_new);
+    let may_change = view.state.pause.is_none();
     Confirming {
-        wanted_k: view.state.settings.wanted_k(),
+        wanted_k,
+        is_settling: may_change && (force.live.len() > 1 || !joining.is_empty() || expects_more),
         writes_wait: force.waits_with(confirm.len()),
         proposed: force
             .live

@@ -79,19 +79,28 @@ fn together(view: &ClusterView, heard: &[&MemberReport]) -> i64 {
                 && view.state.tags_of(&report.member).priority() > 0
         });
     let spare_candidates = signed(promotable.count()) - 1;
-    let by_rules = demanding(&view.state.live_rules).into_iter().map(|rule| {
-        let in_both = heard
-            .iter()
-            .filter(|report| rule.set.get(&report.member).copied() == report.incarnation)
-            .count();
-        // |S ∩ Q| ≥ |S| − k + 1
-        signed(in_both) + i64::from(rule.k) - 1 - signed(rule.set.len())
-    });
+    let rules = demanding(&view.state.live_rules);
+    let by_rules = rules.iter().map(|rule| spare_seals(rule, heard));
     by_rules.fold(spare_candidates, i64::min)
 }
 
+/// How many more of `heard` could seal than `rule` needs; negative if there are too few.
+pub(super) fn spare_seals(rule: &Rule, heard: &[&MemberReport]) -> i64 {
+    let in_both = heard.iter().filter(|report| is_named(rule, report)).count();
+    // |S ∩ Q| ≥ |S| − k + 1
+    signed(in_both) + i64::from(rule.k) - 1 - signed(rule.set.len())
+}
+
+/// Whether `rule` names this member with its current data directory.
+pub(super) fn is_named(rule: &Rule, report: &MemberReport) -> bool {
+    rule.set.get(&report.member).copied() == report.incarnation
+}
+
 /// The reports of standbys with the data directory that Raft knows, heard lately: who could seal.
-fn heard_standbys<'a>(view: &ClusterView<'a>, holder: &MemberName) -> Vec<&'a MemberReport> {
+pub(super) fn heard_standbys<'a>(
+    view: &ClusterView<'a>,
+    holder: &MemberName,
+) -> Vec<&'a MemberReport> {
     let reports = view.reports;
     view.state
         .databases()
@@ -147,6 +156,9 @@ impl Survivable {
         let second = match (self.with_primary, mode) {
             (None, Mode::Async) => {
                 "a failover may lose acknowledged writes (mode async)".to_owned()
+            }
+            (None, _) if self.votes_limit_with_primary => {
+                "the primary may not be lost: no quorum would remain".to_owned()
             }
             (None, Mode::Sync | Mode::Strict) => {
                 "the primary may not be lost: nobody is proven to have every acknowledged write"

@@ -1,6 +1,13 @@
 //! Results of the health and failover readiness checks that each member runs on itself.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
+
+use super::lease::Preset;
+
+/// Name of the check of the volume that holds `state_dir`.
+pub const STATE_VOLUME: &str = "state-volume";
 
 /// Longest message in a report, in bytes. Reports are sent several times a second.
 const MAX_MESSAGE_BYTES: usize = 600;
@@ -51,4 +58,11 @@ impl CheckResult {
             CheckResult::Failed(problem) => Some(problem),
         }
     }
+}
+
+/// Whether a primary keeps the lease of `preset` through a change of Raft leader, if an election
+/// takes up to `election`: `D − K_soft ≥ 2·E + 3·R`.
+pub fn lease_survives(preset: Preset, election: Duration) -> bool {
+    let times = preset.times();
+    times.lease.saturating_sub(times.stop_soft) >= election * 2 + times.renew * 3
 }

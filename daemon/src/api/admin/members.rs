@@ -82,15 +82,30 @@ pub(super) fn remove(
     })
 }
 
-pub(super) fn replace(board: &Board, asked: v1::ReplaceMemberRequest) -> Result<Wanted, Status> {
+pub(super) fn replace(
+    board: &Board,
+    now: Moment,
+    asked: v1::ReplaceMemberRequest,
+) -> Result<Wanted, Status> {
     let member = wire::member_name("member", &asked.member).map_err(invalid)?;
     let known = board.state.members.get(&member);
     let peer = match known {
         Some(known) if asked.peer.is_empty() => known.addresses.peer.clone(),
         Some(_) | None => asked.peer,
     };
-    if known.is_some() {
+    if let Some(known) = known {
         check(&peer)?;
+        let node = board.look(now, |view| view.fresh(&member).map(|report| report.node));
+        // The last report of a host that was wiped a moment ago is still fresh.
+        let mut joiners = board.joiners.iter();
+        let is_wiped =
+            joiners.any(|joiner| joiner.name == member && joiner.peer == known.addresses.peer);
+        if node == Some(known.node) && !is_wiped {
+            return Err(Status::failed_precondition(format!(
+                "{member} is running with its Raft store intact. To re-clone its data, run `clusterctl reinit \
+                 {member}`; to replace the host, stop clusterd there first"
+            )));
+        }
     }
     Ok(Wanted {
         text: format!("{member} may join under a new id from {peer} with an empty store"),

@@ -61,6 +61,14 @@ impl AdminService {
         authorize(self.token.as_ref(), request)
     }
 
+    /// Operations on this member alone need no token on the admin socket.
+    fn authorize_local<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        if super::local_socket::is_from_owner(request) {
+            return Ok(());
+        }
+        self.authorize(request)
+    }
+
     /// Proposes, or with `dry_run` only says what proposing would answer.
     async fn change(&self, command: Command, dry_run: bool) -> Result<(), Status> {
         if dry_run {
@@ -129,7 +137,8 @@ impl v1::admin_server::Admin for AdminService {
                     known.join(", ")
                 )));
             };
-            let lines = explain::member(&status, member);
+            let mut lines = explain::member(&status, member);
+            lines.extend(explain::failed_checks(&status, &name));
             return Ok(Response::new(v1::Explanation { lines }));
         }
         let lines = self
@@ -368,7 +377,7 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::ReplaceMemberRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
-        let wanted = members::replace(&self.asks.board(), request.into_inner())?;
+        let wanted = members::replace(&self.asks.board(), self.lease.now(), request.into_inner())?;
         self.change_members(wanted).await
     }
 
@@ -397,7 +406,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::SetLogLevelRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
-        self.authorize(&request)?;
+        self.authorize_local(&request)?;
         let level = request.into_inner().level;
         self.local
             .set_log_level(&level)
@@ -411,7 +420,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::LocalLeaveRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
-        self.authorize(&request)?;
+        self.authorize_local(&request)?;
         let v1::LocalLeaveRequest { by, wait_ms } = request.into_inner();
         let limit = Duration::from_millis(u64::from(wait_ms)).min(LONGEST_WAIT);
         self.local

@@ -1,17 +1,17 @@
 //! `local`: what concerns the member on this host only. Packages and the systemd units call it.
 
+mod daemon;
+
 use std::time::Duration;
 
 use cluster_proto::v1;
 
 use super::Context;
-use crate::args::{Global, Leave, LocalCommand};
+use crate::args::{Global, Leave, Local, LocalCommand};
 use crate::ask::by;
-use crate::client::Client;
 use crate::confirm;
 use crate::exit::{Kind, Stop};
 use crate::output::{Paint, Report};
-use crate::places::Places;
 
 /// Besides the hand-over itself: stopping PostgreSQL.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
@@ -20,7 +20,8 @@ const STOP_MARGIN: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// Not confirmed, refused, unreachable, or unknown.
-pub async fn run(global: &Global, command: &LocalCommand) -> Result<(), Stop> {
+pub async fn run(global: &Global, local: &Local) -> Result<(), Stop> {
+    let command = &local.command;
     // Before anything else: a unit that is only restarted must not need a cluster to be told so.
     if let LocalCommand::Leave(Leave {
         unit: Some(unit), ..
@@ -30,15 +31,42 @@ pub async fn run(global: &Global, command: &LocalCommand) -> Result<(), Stop> {
         eprintln!("{why}");
         return Ok(());
     }
-    let client = Client::new(Places::find(global)?.local(global));
-    let context = Context {
-        client,
-        global: global.clone(),
-        paint: Paint::for_stdout(),
-    };
+    let clients = daemon::clients(global, local.config.as_deref())?;
+    if let LocalCommand::Leave(Leave { unit: None, .. }) = command {
+        confirm::possible(global.yes, "local leave")?;
+        if !global.yes {
+            confirm::ask(
+                "The primary is handed over if it is here, then PostgreSQL of this member stops until \
+                 clusterd is started again.",
+            )?;
+        }
+    }
+    let mut failures = Vec::new();
+    for client in clients {
+        let context = Context {
+            client,
+            global: global.clone(),
+            paint: Paint::for_stdout(),
+        };
+        match send(&context, command).await {
+            // Nothing was changed, so another address of the same daemon can be tried.
+            Err(stop) if matches!(stop.kind, Kind::Unreachable | Kind::NotAllowed) => {
+                failures.push(stop)
+            }
+            ended => return ended,
+        }
+    }
+    // A refusal explains more than a closed port does.
+    let failure = failures
+        .into_iter()
+        .min_by_key(|stop| stop.kind == Kind::Unreachable);
+    Err(failure.unwrap_or_else(|| Stop::new(Kind::Unreachable, "the daemon has no address")))
+}
+
+async fn send(context: &Context, command: &LocalCommand) -> Result<(), Stop> {
     match command {
-        LocalCommand::Leave(args) => leave(&context, args).await,
-        LocalCommand::MayRestart => may_restart(&context).await,
+        LocalCommand::Leave(args) => leave(context, args).await,
+        LocalCommand::MayRestart => may_restart(context).await,
         LocalCommand::LogLevel(args) => {
             let message = v1::SetLogLevelRequest {
                 level: args.level.clone(),
@@ -55,15 +83,6 @@ pub async fn run(global: &Global, command: &LocalCommand) -> Result<(), Stop> {
 }
 
 async fn leave(context: &Context, args: &Leave) -> Result<(), Stop> {
-    if args.unit.is_none() {
-        confirm::possible(context.global.yes, "local leave")?;
-        if !context.global.yes {
-            confirm::ask(
-                "The primary is handed over if it is here, then PostgreSQL of this member stops until \
-                 clusterd is started again.",
-            )?;
-        }
-    }
     let message = v1::LocalLeaveRequest {
         by: by(args.reason.as_deref()),
         wait_ms: u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX),

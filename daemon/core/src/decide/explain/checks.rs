@@ -1,0 +1,277 @@
+//! Failover readiness: the checks of the whole cluster, together with those that members report.
+//! They are shown to operators; no decision depends on them.
+
+use crate::decide::confirming::confirming;
+use crate::model::check::{Problem, STATE_VOLUME};
+use crate::model::view::ClusterView;
+use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
+
+use super::{Obstacle, explain, obstacle};
+
+/// One check of the cluster or of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check {
+    /// Stable name, such as `quorum`.
+    pub name: String,
+    /// `None` for a check of the whole cluster.
+    pub member: Option<MemberName>,
+    /// The result.
+    pub outcome: Outcome,
+}
+
+/// The result of a [`Check`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// No problem was found.
+    Passed,
+    /// Something is broken.
+    Failed(Problem),
+    /// Nothing is broken, but the configuration or planned work limits failover.
+    Warning(Problem),
+    /// The result is not available.
+    Unknown(Problem),
+}
+
+fn problem(message: impl Into<String>, remedy: impl Into<String>) -> Problem {
+    Problem {
+        message: message.into(),
+        remedy: remedy.into(),
+    }
+}
+
+/// Every check, those of the cluster first. Without a quorum the other members' reports are out of
+/// date, so only the reachable members are checked.
+pub fn checks(view: &ClusterView) -> Vec<Check> {
+    let voters = view.voters.iter();
+    let voters = voters.filter_map(|node| view.state.member_of(*node));
+    let up = voters.filter(|(name, _)| reachable(view, name).is_some());
+    let (up, total) = (up.count(), view.voters.len());
+    let has_quorum = up > total / 2;
+    let mut of_cluster = vec![("quorum", quorum(up, total))];
+    if has_quorum && view.state.settings.standby_cluster.is_none() {
+        let primary = primary(view);
+        let has_primary = primary == Outcome::Passed;
+        of_cluster.push(("primary", primary));
+        if has_primary {
+            of_cluster.extend(synchronous(view).map(|found| ("synchronous-standbys", found)));
+            of_cluster.push(("failover", failover(view)));
+        }
+    }
+    let check = |member: Option<&MemberName>, (name, outcome): (&str, Outcome)| Check {
+        name: name.to_owned(),
+        member: member.cloned(),
+        outcome,
+    };
+    let mut all: Vec<Check> = of_cluster.into_iter().map(|one| check(None, one)).collect();
+    for (name, member) in &view.state.members {
+        let found = match reachable(view, name) {
+            Some(report) => of_member(view, member.kind, report),
+            None if has_quorum => vec![("daemon", fault(view, name, unreachable(view, name)))],
+            None => vec![("daemon", Outcome::Unknown(unreachable(view, name)))],
+        };
+        all.extend(found.into_iter().map(|one| check(Some(name), one)));
+    }
+    all
+}
+
+/// The member's report, unless it is older than a lease. Member states in `status` use the same limit.
+fn reachable<'a>(view: &ClusterView<'a>, name: &MemberName) -> Option<&'a MemberReport> {
+    let seen = view.reports.get(name)?;
+    (seen.age <= view.times.lease).then_some(&seen.report)
+}
+
+/// A member in maintenance is expected to be down.
+fn fault(view: &ClusterView, name: &MemberName, problem: Problem) -> Outcome {
+    if view.state.maintenance.contains_key(name) {
+        Outcome::Warning(problem)
+    } else {
+        Outcome::Failed(problem)
+    }
+}
+
+fn quorum(up: usize, total: usize) -> Outcome {
+    let majority = total / 2 + 1;
+    let count = format!("{up} of {total} voters reachable");
+    let no_spare = format!("{count}; losing one more stops writes");
+    if total == 0 {
+        Outcome::Failed(problem(
+            "this member has not joined a Raft group",
+            "start clusterd on every listed member; its log shows what it is waiting for",
+        ))
+    } else if up < majority {
+        Outcome::Failed(problem(
+            format!("no quorum: {count}, {majority} needed"),
+            "start the other voters; if they are running, check the network, TLS and cluster_secret",
+        ))
+    } else if up > majority {
+        Outcome::Passed
+    } else if up < total {
+        Outcome::Failed(problem(no_spare, "start or replace the unreachable voters"))
+    } else {
+        let remedy = "run at least three voters; one may be a witness (`clusterctl members add`)";
+        Outcome::Warning(problem(no_spare, remedy))
+    }
+}
+
+fn primary(view: &ClusterView) -> Outcome {
+    let reign = view.state.granted().filter(|reign| reign.is_activated);
+    let report = reign.and_then(|reign| reachable(view, &reign.holder));
+    if report.is_some_and(|report| matches!(report.postgres, PostgresStatus::Primary(_))) {
+        return Outcome::Passed;
+    }
+    Outcome::Failed(problem(
+        "no primary is known to accept writes",
+        "see the members' checks, and the leader's decision in `clusterctl status`",
+    ))
+}
+
+fn standbys<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a MemberName> + use<'a> {
+    let holder = view.state.granted().map(|reign| &reign.holder);
+    let names = view.state.databases().map(|(name, _)| name);
+    names.filter(move |name| Some(*name) != holder)
+}
+
+/// How many standbys are allowed to be synchronous.
+fn eligible(view: &ClusterView) -> usize {
+    let allowed = standbys(view).filter(|name| view.state.sync_priority(name) > 0);
+    allowed.count()
+}
+
+/// `None` in `async` mode.
+fn synchronous(view: &ClusterView) -> Option<Outcome> {
+    let found = confirming(view);
+    let wanted = found.wanted_k as usize;
+    if wanted == 0 {
+        return None;
+    }
+    let active = view.state.activated_rule().map_or(0, |rule| rule.k);
+    let have = found.names().count().min(active as usize);
+    let mut message = format!("{have} of {wanted} required standbys acknowledge commits");
+    for standby in &found.standbys {
+        if let Some(why) = &standby.why_not {
+            message.push_str(&format!("; {}: {why}", standby.member));
+        }
+    }
+    Some(if found.writes_wait || have < wanted.min(eligible(view)) {
+        let remedy = "an eligible standby becomes synchronous once it streams and has caught up";
+        Outcome::Failed(problem(message, remedy))
+    } else if have < wanted {
+        let remedy = "add a standby, or allow an existing one to be synchronous";
+        Outcome::Warning(problem(message, remedy))
+    } else {
+        Outcome::Passed
+    })
+}
+
+fn failover(view: &ClusterView) -> Outcome {
+    if standbys(view).all(|name| view.state.never_promoted(name).is_some()) {
+        return Outcome::Warning(problem(
+            "no standby is allowed to be promoted",
+            "add a standby, or check nofailover tags, maintenance and apply_delay",
+        ));
+    }
+    if let Some(obstacle) = obstacle(view) {
+        let is_configured = match &obstacle {
+            Obstacle::Paused => true,
+            Obstacle::NoQuorum { left, total } => left + 1 == *total,
+            Obstacle::NoSynchronousStandby => eligible(view) == 0,
+            Obstacle::CannotSeal(_) => false,
+        };
+        let message = format!("failover is not possible: {obstacle}");
+        let found = problem(message, obstacle.remedy());
+        return if is_configured {
+            Outcome::Warning(found)
+        } else {
+            Outcome::Failed(found)
+        };
+    }
+    if explain(view).1.candidates.is_empty() {
+        let remedy = "`clusterctl explain` shows the reason for each standby";
+        return Outcome::Failed(problem("no standby can be promoted", remedy));
+    }
+    Outcome::Passed
+}
+
+fn unreachable(view: &ClusterView, name: &MemberName) -> Problem {
+    let mut message = "clusterd is unreachable".to_owned();
+    if let Some(seen) = view.reports.get(name) {
+        message.push_str(&format!(" (last report {} s ago)", seen.age.as_secs()));
+    }
+    let rules = &view.state.live_rules;
+    if rules.iter().any(|rule| rule.set.contains_key(name)) {
+        message.push_str("; this synchronous standby cannot seal its WAL for a failover");
+    }
+    let remedy =
+        format!("start clusterd on {name}; if it is running, check its log and the network");
+    problem(message, remedy)
+}
+
+fn of_member<'a>(
+    view: &ClusterView,
+    kind: MemberKind,
+    report: &'a MemberReport,
+) -> Vec<(&'a str, Outcome)> {
+    let mut found = vec![("daemon", Outcome::Passed)];
+    if kind == MemberKind::Database {
+        found.push(("postgres", postgres(view, report)));
+        found.extend(data_volume(report).map(|outcome| ("data-volume", outcome)));
+    }
+    for (name, result) in &report.health.checks {
+        let problem = result.problem().cloned();
+        found.push((name, problem.map_or(Outcome::Passed, Outcome::Failed)));
+    }
+    // Every member runs this check, so its absence means that the member reports none at all.
+    if !report.health.checks.contains_key(STATE_VOLUME) {
+        let unknown = problem(
+            "the member has not reported its checks",
+            "retry in a few seconds; upgrade clusterd if it is an older release",
+        );
+        found.push((STATE_VOLUME, Outcome::Unknown(unknown)));
+    }
+    found
+}
+
+fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
+    let state = match &report.postgres {
+        PostgresStatus::Primary(_) => return Outcome::Passed,
+        PostgresStatus::Standby(standby) => {
+            let receiver = standby.receiver.as_ref();
+            if receiver.is_some_and(|receiver| receiver.is_streaming)
+                || standby.archive_silent_for_ms.is_some()
+            {
+                return Outcome::Passed;
+            }
+            "is not receiving WAL".to_owned()
+        }
+        PostgresStatus::Empty => "has no data directory".to_owned(),
+        PostgresStatus::Stopped(_) => "is stopped".to_owned(),
+        PostgresStatus::Starting { .. } => "is starting".to_owned(),
+        PostgresStatus::Stopping => "is stopping".to_owned(),
+        PostgresStatus::Unresponsive { .. } => "does not respond".to_owned(),
+        PostgresStatus::Unusable { why, .. } => format!("cannot use its data directory: {why}"),
+        PostgresStatus::Unknown { why } => format!("is in an unknown state: {why}"),
+    };
+    let message = format!("PostgreSQL {state}");
+    match &report.busy {
+        Some(busy) => Outcome::Warning(problem(message, format!("wait for {} to end", busy.with))),
+        None => {
+            let remedy = format!("check the server log; clusterd reports: {}", report.verdict);
+            fault(view, &report.member, problem(message, remedy))
+        }
+    }
+}
+
+/// `None` until the volumes have been probed.
+fn data_volume(report: &MemberReport) -> Option<Outcome> {
+    let probes = [report.health.data_volume?, report.health.wal_volume?];
+    if probes
+        .iter()
+        .any(|probe| probe.has_failed || probe.is_stuck)
+    {
+        return Some(Outcome::Failed(problem(
+            "the data or WAL volume is full, failing or hanging",
+            "free disk space, or check the kernel log for I/O errors",
+        )));
+    }
+    Some(Outcome::Passed)
+}

@@ -1,0 +1,192 @@
+//! "If the primary died now …": the same decision with the primary's report removed, no second
+//! implementation.
+
+mod checks;
+
+use std::fmt;
+
+use crate::model::member::SealReport;
+use crate::model::rule::demanding;
+use crate::model::settings::Mode;
+use crate::model::view::{ClusterView, Seen};
+use crate::model::{ClusterState, Epoch, MemberName, MemberReport, Phase, PostgresStatus};
+
+use super::candidate::{Assessment, assess};
+use super::cluster::{RuleVerdict, Verdict};
+use super::failover::succession;
+use super::losses::{heard_standbys, is_named, spare_seals};
+use super::reason::Reason;
+
+pub use checks::{Check, Outcome, checks};
+
+/// Why losing the primary's host would not lead to a failover, however good the candidates are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The remaining voters would not be a majority.
+    NoQuorum {
+        /// Reachable voters other than the primary.
+        left: usize,
+        /// All voters.
+        total: usize,
+    },
+    /// An operator has paused the cluster.
+    Paused,
+    /// Acknowledged commits may exist only on the primary.
+    NoSynchronousStandby,
+    /// Acknowledged commits may exist only on these members, which cannot report their end of WAL.
+    CannotSeal(Vec<MemberName>),
+}
+
+impl Obstacle {
+    /// Stable code.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Obstacle::NoQuorum { .. } => "no-quorum",
+            Obstacle::Paused => Reason::Paused.code(),
+            Obstacle::NoSynchronousStandby | Obstacle::CannotSeal(_) => {
+                Reason::MissingMembers(Vec::new()).code()
+            }
+        }
+    }
+
+    fn remedy(&self) -> &'static str {
+        match self {
+            Obstacle::NoQuorum { .. } => "start the unreachable voters, or add a voter",
+            Obstacle::Paused => "run `clusterctl resume` when the work is done",
+            Obstacle::NoSynchronousStandby => "see the check synchronous-standbys",
+            Obstacle::CannotSeal(_) => {
+                "start clusterd there, or wait until the leader has changed the synchronous standbys"
+            }
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::NoQuorum { left, total } => write!(
+                f,
+                "{left} of {total} voters would remain, and a quorum needs {}",
+                total / 2 + 1
+            ),
+            Obstacle::Paused => f.write_str("the cluster is paused"),
+            Obstacle::NoSynchronousStandby => {
+                f.write_str("no standby is known to have every acknowledged commit")
+            }
+            Obstacle::CannotSeal(names) => {
+                let names: Vec<&str> = names.iter().map(MemberName::as_str).collect();
+                write!(
+                    f,
+                    "{} may hold acknowledged commits and cannot seal",
+                    names.join(", ")
+                )
+            }
+        }
+    }
+}
+
+/// What would prevent an automatic failover now. It overrides [`explain`], which assumes a leader.
+/// A switchover is not affected, because the primary votes and seals in it.
+pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
+    let state = view.state;
+    let holder = state.granted().map(|reign| &reign.holder);
+    let voters = view.voters.iter().filter_map(|node| state.member_of(*node));
+    let left = voters.filter(|(name, _)| Some(*name) != holder && view.fresh(name).is_some());
+    let (left, total) = (left.count(), view.voters.len());
+    if total > 0 && left <= total / 2 {
+        return Some(Obstacle::NoQuorum { left, total });
+    }
+    if state.pause.is_some() {
+        return Some(Obstacle::Paused);
+    }
+    if state.settings.mode == Mode::Async {
+        return None;
+    }
+    let Some(holder) = holder else {
+        let missing = super::blocked(view)?.missing.into_iter();
+        return Some(Obstacle::CannotSeal(
+            missing.map(|(name, _)| name).collect(),
+        ));
+    };
+    let heard = heard_standbys(view, holder);
+    let rules = demanding(&state.live_rules);
+    let rule = rules.iter().find(|rule| spare_seals(rule, &heard) < 0)?;
+    if rule.k == 0 {
+        return Some(Obstacle::NoSynchronousStandby);
+    }
+    let can_seal = |name: &MemberName| {
+        heard
+            .iter()
+            .any(|report| report.member == *name && is_named(rule, report))
+    };
+    let missing = rule.set.keys().filter(|name| !can_seal(name));
+    Some(Obstacle::CannotSeal(missing.cloned().collect()))
+}
+
+/// What the leader would do if the primary's host were lost now and its lease had run out.
+pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
+    if let Some(leader) = view.state.leader_of_standbys() {
+        let verdict = RuleVerdict {
+            rule: "standby-cluster",
+            verdict: Verdict::Wait(Reason::StandbyLeader(leader.clone())),
+        };
+        return (verdict, assess(view));
+    }
+    let mut state: ClusterState = view.state.clone();
+    let holder = state.reign.as_ref().map(|reign| reign.holder.clone());
+    if let Some(reign) = &mut state.reign {
+        reign.phase = Phase::Revoked;
+        reign.ended_because = Some("primary-silent".to_owned());
+    }
+    let target = state.epoch().next();
+    let reports = view
+        .reports
+        .iter()
+        .filter(|(name, _)| Some(*name) != holder.as_ref())
+        .map(|(name, seen)| {
+            let seal = imagined_seal(&seen.report, target).or_else(|| seen.report.seal.clone());
+            let report = MemberReport {
+                seal,
+                ..seen.report.clone()
+            };
+            (
+                name.clone(),
+                Seen {
+                    report,
+                    age: seen.age,
+                },
+            )
+        })
+        .collect();
+    let view = ClusterView {
+        state: &state,
+        reports: &reports,
+        lease_waited_out: true,
+        ended_age: std::time::Duration::from_secs(3600),
+        ..view.clone()
+    };
+    let verdict = match succession(&view) {
+        // There is no data yet, or this is a standby cluster without a leader.
+        Verdict::Pass => super::decide_cluster(&view),
+        verdict => RuleVerdict {
+            rule: "succession",
+            verdict,
+        },
+    };
+    (verdict, assess(&view))
+}
+
+/// The seal a running standby would report.
+fn imagined_seal(report: &MemberReport, target: Epoch) -> Option<SealReport> {
+    let PostgresStatus::Standby(standby) = &report.postgres else {
+        return None;
+    };
+    Some(SealReport {
+        member: report.member.clone(),
+        incarnation: report.incarnation?,
+        target,
+        timeline: standby.timeline,
+        end: standby.end_of_wal(),
+        is_running: true,
+    })
+}
