@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+use cluster_tests::production::Profile;
 use cluster_tests::{Control, Wanted};
 
 use crate::checker::Mode;
@@ -42,6 +43,12 @@ pub struct Arguments {
     /// Judge by what this mode promises instead of the cluster's own: shows that losses are found.
     #[arg(long, value_enum)]
     pub judge_as: Option<Mode>,
+    /// Use the production-like fixture and its workload, varied by the seed.
+    #[arg(long, conflicts_with_all = ["instead", "router"])]
+    pub production: bool,
+    /// PostgreSQL major version; by default the distribution's.
+    #[arg(long)]
+    pub major: Option<u32>,
     /// Members with PostgreSQL.
     #[arg(long, default_value_t = 3)]
     pub members: u8,
@@ -70,7 +77,12 @@ pub struct Arguments {
     #[arg(long = "control", value_enum)]
     pub instead: Option<Instead>,
     /// What to choose faults from.
-    #[arg(long, value_enum, default_value = "all")]
+    #[arg(
+        long,
+        value_enum,
+        default_value = "all",
+        default_value_if("production", "true", "production")
+    )]
     pub menu: Menu,
     /// Only these faults.
     #[arg(long, value_enum)]
@@ -127,6 +139,12 @@ impl Arguments {
         if *pause_ms != 5 {
             text.push_str(&format!(" --pause-ms {pause_ms}"));
         }
+        if self.production {
+            text.push_str(" --production");
+        }
+        if let Some(major) = self.major {
+            text.push_str(&format!(" --major {major}"));
+        }
         if self.router {
             text.push_str(" --router");
         }
@@ -152,6 +170,7 @@ impl Arguments {
             .preset(&self.preset)
             .members(self.members, self.witnesses)
             .mode(self.mode.word());
+        wanted.major = self.major;
         match self.control() {
             Some(Control::Plain) => return wanted.members(1, 0).control(Control::Plain),
             Some(control) => return wanted.control(control),
@@ -159,12 +178,15 @@ impl Arguments {
         }
         for class in self.menu().iter().map(|fault| fault.class()) {
             wanted = match class {
-                Class::Disk => wanted.host_disks(DISK),
+                Class::Disk | Class::Power => wanted.host_disks(DISK),
                 Class::Archive => wanted.repository_disk(),
                 Class::Store => wanted.object_store(),
                 Class::Clock => wanted.own_clocks(),
                 _ => wanted,
             };
+        }
+        if self.production {
+            wanted = wanted.production(Profile::from_seed(self.seed));
         }
         match self.mode {
             Mode::Async => wanted,
@@ -200,7 +222,7 @@ impl Arguments {
             least.changes = 0;
         }
         match self.workload {
-            Choice::Set => least,
+            Choice::Set if !self.production => least,
             _ => least.with_others(),
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! Phases: calm, faults under load, heal, recovery within a limit, final reads on every member.
 
+mod application;
 mod archive;
 mod arguments;
 mod checker;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use cluster_tests::production::Application;
 use cluster_tests::writer::clock;
 use cluster_tests::{Cluster, Control, wait_until};
 use rand::SeedableRng;
@@ -69,6 +71,7 @@ fn break_things(
     arguments: &Arguments,
     cluster: &mut Cluster,
     workload: &Workloads,
+    application: Option<&Application>,
 ) -> Result<Done> {
     let mut chance = StdRng::seed_from_u64(arguments.seed);
     let mut deck = Deck::new(arguments.menu());
@@ -96,6 +99,10 @@ fn break_things(
         }
         seen.extend(odd);
         soak.look(cluster);
+        if let Some(Err(error)) = application.map(|running| running.replace_lost_slot(cluster)) {
+            // The next round retries, and the final check requires a working consumer.
+            eprintln!("           could not check the logical slot: {error:#}");
+        }
     }
     Ok(Done { blows, seen, soak })
 }
@@ -103,6 +110,7 @@ fn break_things(
 fn run(arguments: &Arguments) -> Result<Report> {
     let mut cluster = arguments.wanted().start().context("start the cluster")?;
     let versions = results::versions(&cluster, arguments.control())?;
+    let application = application::start(&cluster)?;
     let workload = Workloads::start(&cluster, arguments.workload, arguments.manner())?;
     wait_until("calm work", Duration::from_secs(60), || {
         match (workload.count(), workload.least_ok()) {
@@ -115,12 +123,15 @@ fn run(arguments: &Arguments) -> Result<Report> {
         cluster.ctl(&["backup", "create"])?;
     }
     let calm = clock();
-    let Done { blows, seen, soak } = break_things(arguments, &mut cluster, &workload)?;
+    let Done { blows, seen, soak } =
+        break_things(arguments, &mut cluster, &workload, application.as_ref())?;
     let broken_for = clock() - calm;
     nemesis::heal_all(&mut cluster)?;
     let healed = clock();
     let primary = cluster.wait_healthy(Duration::from_secs(90));
     let recovery = clock() - healed;
+    let judged_as = arguments.judge_as.unwrap_or(arguments.mode);
+    let audited = application.map(|running| application::check(running, &cluster, judged_as));
     let least_ok = workload.least_ok();
     let recorded = workload.stop(&cluster, primary.as_ref().ok().copied())?;
     let nemesis: Vec<_> = blows.iter().flat_map(|blow| blow.events()).collect();
@@ -138,7 +149,10 @@ fn run(arguments: &Arguments) -> Result<Report> {
         too_much.into_iter().for_each(|text| report.violation(text));
     }
     seen.into_iter().for_each(|text| report.violation(text));
-    let judged_as = arguments.judge_as.unwrap_or(arguments.mode);
+    if let Some((verdict, profile)) = audited.zip(cluster.profile()) {
+        report.add(verdict);
+        report.note(format!("{profile:?}"));
+    }
     checker::judge_reigns(&cluster, set, &mut report);
     match primary {
         Err(error) => {

@@ -20,7 +20,7 @@ use crate::page::Page;
 /// # Errors
 /// It cannot be made.
 pub fn folder(arguments: &Arguments) -> Result<Folder> {
-    let name = format!(
+    let mut name = format!(
         "{}{}-{}-{}",
         arguments
             .instead
@@ -29,6 +29,12 @@ pub fn folder(arguments: &Arguments) -> Result<Folder> {
         word(&arguments.workload),
         arguments.seed
     );
+    if arguments.production {
+        name.push_str("-production");
+    }
+    if let Some(major) = arguments.major {
+        name.push_str(&format!("-pg{major}"));
+    }
     let given = arguments.folder.clone();
     Folder::make(&given.unwrap_or_else(|| target_folder().join("chaos").join(name)))
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::future::Future;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -18,12 +19,13 @@ use crate::config::{self, ConfigOptions};
 use crate::control::Control;
 use crate::disk::Disk;
 use crate::host::Host;
-use crate::http::{self, Answer};
+use crate::http::{Answer, Endpoint};
 use crate::logs;
-use crate::member::{Member, POSTGRES_PORT, give_to_postgres};
+use crate::member::{GRPC_PORT, Member, POSTGRES_PORT, give_to_postgres};
 use crate::native::{Program, compile};
 use crate::network::{Cut, Network};
 use crate::orphans;
+use crate::production::{self, Authority, MountNamespaces, Profile};
 use crate::programs;
 use crate::reaper::{Reaper, cgroup_root, scratch, sweep};
 use crate::sql::{self, Login};
@@ -35,6 +37,8 @@ use crate::writer::{self, History, WriterOptions, Writers};
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// How long one question over HTTP may take.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
+/// Size of a host's sparse disk in the production-like fixture, in megabytes.
+const PRODUCTION_DISK: u32 = 4000;
 
 /// What the cluster's stanza is called.
 const STANZA: &str = "pgbackrest:main";
@@ -80,6 +84,8 @@ pub struct Wanted {
     pub has_repository_disk: bool,
     /// So many of the last members are in no list but their own: the cluster is founded without them.
     pub later: usize,
+    /// The variant of the production-like fixture, if that is used.
+    pub production: Option<Profile>,
 }
 
 impl Wanted {
@@ -105,7 +111,14 @@ impl Wanted {
             own_clocks: false,
             has_repository_disk: false,
             later: 0,
+            production: None,
         }
+    }
+
+    /// The production-like fixture: see [`crate::production`]. Each host has its own disk.
+    pub fn production(mut self, profile: Profile) -> Self {
+        self.production = Some(profile);
+        self.host_disks(PRODUCTION_DISK)
     }
 
     /// Without us: the hosts run this.
@@ -244,9 +257,10 @@ impl Wanted {
     pub fn start(self) -> Result<Cluster> {
         let control = self.control;
         let mut cluster = self.make()?;
-        match control {
-            None => cluster.start_all()?,
-            Some(control) => control.begin(&mut cluster)?,
+        match (control, cluster.profile().cloned()) {
+            (None, None) => cluster.start_all()?,
+            (None, Some(profile)) => production::adopt(&mut cluster, &profile)?,
+            (Some(control), _) => control.begin(&mut cluster)?,
         }
         cluster.wait_healthy(PATIENCE)?;
         Ok(cluster)
@@ -268,6 +282,8 @@ pub struct Cluster {
     announced: Vec<String>,
     prefix: String,
     is_finished: bool,
+    tls: Option<Arc<rustls::ClientConfig>>,
+    mounts: Option<MountNamespaces>,
     // Last: dropped after everything else, it ends what is left and removes the folder.
     reaper: Option<Reaper>,
 }
@@ -306,6 +322,7 @@ impl Cluster {
                 name: name.to_owned(),
                 address,
                 namespace,
+                mounts: None,
                 group,
             })
         };
@@ -336,6 +353,7 @@ impl Cluster {
                 .as_ref()
                 .map_or("127.0.0.1".to_owned(), Network::client_address),
             namespace: network.as_ref().map(Network::hub),
+            mounts: None,
             group: clients_group,
         };
         let runtime = runtime_in(clients.namespace.clone())?;
@@ -353,8 +371,13 @@ impl Cluster {
             announced: Vec::new(),
             prefix,
             is_finished: false,
+            tls: None,
+            mounts: None,
             reaper: Some(reaper),
         };
+        if cluster.profile().is_some() {
+            cluster.name_and_certify_hosts()?;
+        }
         cluster.write_configs(&cluster.range(network.as_ref()))?;
         if cluster.wanted.own_clocks {
             let library = cluster.folder.join("wrong_clock.so");
@@ -364,6 +387,43 @@ impl Cluster {
             }
         }
         Ok(cluster)
+    }
+
+    fn name_and_certify_hosts(&mut self) -> Result<()> {
+        anyhow::ensure!(
+            self.wanted.loopback.is_none(),
+            "the production-like fixture needs namespaces"
+        );
+        let members = self.members.iter_mut().map(|member| &mut member.host);
+        let mut hosts: Vec<&mut Host> = members.chain([&mut self.clients]).collect();
+        self.mounts = Some(MountNamespaces::create(&self.folder, &mut hosts)?);
+        let authority = Authority::create(&self.folder)?;
+        self.tls = Some(authority.client_config()?);
+        hosts.iter().try_for_each(|host| authority.certify(host))
+    }
+
+    /// The variant of the production-like fixture, if that is used.
+    pub fn profile(&self) -> Option<&Profile> {
+        self.wanted.production.as_ref()
+    }
+
+    /// The name or address under which other hosts reach a member.
+    fn host_name(&self, member: &Member) -> String {
+        match self.profile() {
+            Some(_) => production::dns_name(&member.name),
+            None => member.host.address.clone(),
+        }
+    }
+
+    fn endpoint(&self, member: usize) -> Endpoint {
+        let member = &self.members[member];
+        Endpoint {
+            address: member.http(),
+            tls: self
+                .tls
+                .clone()
+                .map(|config| (config, self.host_name(member))),
+        }
     }
 
     fn range(&self, network: Option<&Network>) -> String {
@@ -444,7 +504,7 @@ impl Cluster {
         let members: Vec<(String, String)> = self
             .members
             .iter()
-            .map(|member| (member.name.clone(), member.host.address.clone()))
+            .map(|member| (member.name.clone(), self.host_name(member)))
             .collect();
         let witnesses: Vec<String> = self
             .members
@@ -452,6 +512,16 @@ impl Cluster {
             .filter(|member| member.is_witness)
             .map(|member| member.name.clone())
             .collect();
+        let security = self
+            .profile()
+            .map(production::security_config)
+            .unwrap_or_default();
+        let access = match (self.profile(), self.wanted.loopback) {
+            (Some(_), _) => production::postgres_config(),
+            (None, Some(_)) => format!("hba = [\"host all all {clients} scram-sha-256\"]"),
+            // In an unoptimized build, SCRAM would dominate the time that clients take to reconnect.
+            (None, None) => format!("hba = [\"host all all {clients} trust\"]"),
+        };
         let founders = members.len() - self.wanted.later;
         for (place, member) in self.members.iter_mut().enumerate() {
             fs::create_dir_all(&member.folder).context("make a member's folder")?;
@@ -484,12 +554,8 @@ impl Cluster {
                 data_dir: &data_dir,
                 has_guard_unit: is_booted,
                 bin: &member.bin,
-                clients,
-                client_login: if self.wanted.loopback.is_some() {
-                    "scram-sha-256"
-                } else {
-                    "trust"
-                },
+                security: &security,
+                access: &access,
             });
             let mut text = format!("{text}{}{repository}", self.wanted.more_config);
             if !self.wanted.settings.is_empty() {
@@ -555,8 +621,8 @@ impl Cluster {
     /// # Errors
     /// It does not answer.
     pub fn get(&self, member: usize, path: &str) -> Result<Answer> {
-        let (address, path) = (self.members[member].http(), path.to_owned());
-        self.run(async move { http::get(&address, &path, ASK_LIMIT).await })
+        let (endpoint, path) = (self.endpoint(member), path.to_owned());
+        self.run(async move { endpoint.send("GET", &path, "", ASK_LIMIT).await })
     }
 
     /// Any method with the token, and a body if there is one.
@@ -564,14 +630,14 @@ impl Cluster {
     /// # Errors
     /// It does not answer.
     pub fn send(&self, member: usize, method: &str, path: &str, body: &str) -> Result<Answer> {
-        let address = self.members[member].http();
+        let endpoint = self.endpoint(member);
         let (method, path) = (method.to_owned(), path.to_owned());
         let rest = format!(
             "Authorization: Bearer {}\r\nContent-Length: {}\r\n\r\n{body}",
             config::TOKEN,
             body.len()
         );
-        self.run(async move { http::send(&method, &address, &path, &rest, PATIENCE).await })
+        self.run(async move { endpoint.send(&method, &path, &rest, PATIENCE).await })
     }
 
     /// Members that say they serve as primary.
@@ -668,7 +734,10 @@ impl Cluster {
     /// How the tests log in to PostgreSQL.
     pub fn login(&self) -> Login {
         Login {
-            user: "postgres".to_owned(),
+            user: self
+                .profile()
+                .map_or("postgres", |_| production::ADMINISTRATOR)
+                .to_owned(),
             password: config::PASSWORD.to_owned(),
             database: "postgres".to_owned(),
         }
@@ -715,7 +784,11 @@ impl Cluster {
     /// It is not built.
     pub fn ctl_command(&self, arguments: &[&str]) -> Result<std::process::Command> {
         let mut command = self.clients.command(&programs::ours("clusterctl")?);
-        let endpoints: Vec<String> = self.members.iter().map(Member::grpc).collect();
+        let endpoint = |member| format!("{}:{GRPC_PORT}", self.host_name(member));
+        let endpoints: Vec<String> = self.members.iter().map(endpoint).collect();
+        if self.tls.is_some() {
+            command.args(production::ctl_arguments());
+        }
         command.env("CLUSTERCTL_ENDPOINTS", endpoints.join(","));
         command.env("CLUSTERCTL_TOKEN", config::TOKEN);
         command.args(arguments);
@@ -883,6 +956,7 @@ impl Drop for Cluster {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
+        drop(self.mounts.take());
         drop(self.reaper.take());
         for member in &mut self.members {
             if let Some(mut child) = member.daemon.take() {

@@ -39,11 +39,10 @@ pub struct ConfigOptions<'a> {
     pub has_guard_unit: bool,
     /// PostgreSQL's programs.
     pub bin: &'a Path,
-    /// Network that clients come from.
-    pub clients: &'a str,
-    /// How they log in: `trust` where many connect again and again, because computing a password's
-    /// proof in an unoptimised build would be what is measured.
-    pub client_login: &'a str,
+    /// Additional lines of `[security]`.
+    pub security: &'a str,
+    /// The lines of `[postgres]` that control access.
+    pub access: &'a str,
 }
 
 /// The whole file.
@@ -53,7 +52,8 @@ pub fn clusterd_toml(options: &ConfigOptions<'_>) -> String {
         member,
         address,
         preset,
-        clients,
+        security,
+        access,
         listen,
         ..
     } = options;
@@ -77,7 +77,7 @@ http = "{listen}:{HTTP_PORT}"
 [security]
 cluster_secret = "{SECRET}"
 admin_token = "{TOKEN}"
-"#,
+{security}"#,
         kind(member)
     );
     if let Ok(level) = std::env::var("MATRIARCH_LOG") {
@@ -95,13 +95,12 @@ os_user = "postgres"
 superuser_password = "{PASSWORD}"
 replication_password = "{PASSWORD}"
 rewind_password = "{PASSWORD}"
-hba = ["host all all {clients} {}"]
+{access}
 
 [postgres.parameters]
 # Killed servers must leave no shared memory outside their folders.
 dynamic_shared_memory_type = "mmap"
-"#,
-            options.client_login
+"#
         ));
         if options.has_guard_unit {
             text.push_str(&format!(

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::member::{Member, give_to_postgres};
 use crate::native::{Program, compile};
@@ -32,6 +33,25 @@ pub enum Disk {
     Block(u32),
     /// The same, and the daemon's own state lies on it, too: everything the host keeps. Unit: megabytes.
     Host(u32),
+}
+
+impl Cluster {
+    /// Cuts the power of all hosts at once: no member sees another fail, and unflushed writes are lost.
+    /// The hosts stay down.
+    ///
+    /// # Errors
+    /// As [`Member::cut_power`].
+    pub fn cut_power(&mut self) -> Result<()> {
+        self.members
+            .iter()
+            .try_for_each(|member| member.host.freeze())?;
+        self.members.iter().try_for_each(Member::fail_disk)?;
+        for member in &mut self.members {
+            member.mend_disk()?;
+            member.host.thaw()?;
+        }
+        Ok(())
+    }
 }
 
 impl Member {

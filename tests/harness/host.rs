@@ -20,6 +20,8 @@ pub struct Host {
     pub address: String,
     /// Its network namespace; none on loopback addresses.
     pub namespace: Option<String>,
+    /// Path of its mount namespace, if it has its own.
+    pub mounts: Option<String>,
     /// Its control group.
     pub group: PathBuf,
 }
@@ -35,6 +37,7 @@ impl Host {
             command
                 .arg("nsenter")
                 .arg(format!("--net=/run/netns/{namespace}"))
+                .args(self.mounts.iter().map(|path| format!("--mount={path}")))
                 .arg("--");
         }
         command.arg(program);

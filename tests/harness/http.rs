@@ -1,11 +1,14 @@
 //! The smallest HTTP client that can ask a member, with a time limit for the whole exchange.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustls::ClientConfig;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 /// An answer.
 #[derive(Clone, Debug)]
@@ -52,18 +55,57 @@ pub async fn send(
     rest: &str,
     limit: Duration,
 ) -> Result<Answer> {
-    let exchange = async {
-        let mut stream = TcpStream::connect(address).await.context("connect")?;
+    let endpoint = Endpoint {
+        address: address.to_owned(),
+        tls: None,
+    };
+    endpoint.send(method, path, rest, limit).await
+}
+
+/// An HTTP or HTTPS server.
+pub(crate) struct Endpoint {
+    /// `address:port`.
+    pub(crate) address: String,
+    /// For HTTPS: the client's configuration and the name to verify.
+    pub(crate) tls: Option<(Arc<ClientConfig>, String)>,
+}
+
+impl Endpoint {
+    /// As [`send`].
+    pub(crate) async fn send(
+        self,
+        method: &str,
+        path: &str,
+        rest: &str,
+        limit: Duration,
+    ) -> Result<Answer> {
+        let Self { address, tls } = self;
         let rest = if rest.is_empty() { "\r\n" } else { rest };
         let text = format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n{rest}");
-        stream.write_all(text.as_bytes()).await.context("send")?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await.context("receive")?;
-        parse(&String::from_utf8_lossy(&answer))
-    };
-    tokio::time::timeout(limit, exchange)
-        .await
-        .context("no answer in time")?
+        let answer = async {
+            let stream = TcpStream::connect(address).await.context("connect")?;
+            let Some((config, name)) = tls else {
+                return exchange(stream, &text).await;
+            };
+            stream.set_nodelay(true)?;
+            let handshake = TlsConnector::from(config).connect(name.try_into()?, stream);
+            exchange(handshake.await.context("TLS handshake")?, &text).await
+        };
+        tokio::time::timeout(limit, Box::pin(answer))
+            .await
+            .context("no answer in time")?
+    }
+}
+
+async fn exchange(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: &str,
+) -> Result<Answer> {
+    stream.write_all(request.as_bytes()).await.context("send")?;
+    stream.flush().await.context("send")?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).await.context("receive")?;
+    parse(&String::from_utf8_lossy(&answer))
 }
 
 fn parse(text: &str) -> Result<Answer> {

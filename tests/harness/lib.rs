@@ -25,6 +25,7 @@ pub mod network;
 pub mod orphans;
 pub mod patroni;
 pub mod points;
+pub mod production;
 pub mod programs;
 pub mod proxy;
 pub mod reaper;

@@ -36,7 +36,7 @@ done
 for space in $(ip netns list 2>/dev/null | cut -d' ' -f1 | grep "^$2-"); do
   ip netns delete "$space"
 done
-grep " $3/" /proc/mounts | cut -d' ' -f2 | sort -r | while read -r mount; do umount -l "$mount"; done
+grep " $3[/ ]" /proc/mounts | cut -d' ' -f2 | sort -r | while read -r mount; do umount -l "$mount"; done
 case "$3" in */mt[0-9]*) rm -rf "$3" ;; esac
 "#;
 

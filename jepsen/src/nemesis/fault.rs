@@ -2,6 +2,9 @@
 
 use clap::ValueEnum;
 
+/// Whole-cluster power losses in one pass through a menu; other faults occur once.
+const POWER_LOSSES: usize = 4;
+
 /// What can be done to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Fault {
@@ -104,6 +107,8 @@ pub enum Fault {
     FailDisk,
     /// Its power is cut: whatever was not flushed is gone.
     CutPower,
+    /// The power of all hosts is cut at once.
+    ClusterPowerLoss,
     /// The repository refuses every member.
     CloseArchive,
     /// The repository takes no write, and whoever tries waits.
@@ -151,6 +156,8 @@ pub enum Class {
     Copy,
     /// Disks.
     Disk,
+    /// Power loss of the whole cluster.
+    Power,
     /// The repository.
     Archive,
     /// The repository in an object store.
@@ -177,7 +184,7 @@ impl Class {
     pub fn is_prepared(self) -> bool {
         matches!(
             self,
-            Class::Disk | Class::Archive | Class::Store | Class::Clock
+            Class::Disk | Class::Power | Class::Archive | Class::Store | Class::Clock
         )
     }
 }
@@ -229,6 +236,7 @@ impl Fault {
             | Fault::SlowDisk
             | Fault::FailDisk
             | Fault::CutPower => Class::Disk,
+            Fault::ClusterPowerLoss => Class::Power,
             Fault::CloseArchive | Fault::StopArchive => Class::Archive,
             Fault::RefuseStore
             | Fault::FailStore
@@ -264,7 +272,7 @@ impl Fault {
 
     /// A single loss: writes must go on without anybody's help while it lasts.
     pub fn is_single_loss(self) -> bool {
-        !matches!(self.class(), Class::Split | Class::Degrade) && self != Fault::Flap
+        !matches!(self.class(), Class::Split | Class::Degrade | Class::Power) && self != Fault::Flap
     }
 
     /// Nothing else is broken with it, and the cluster is whole before: a disk that is lost for good while nobody
@@ -300,7 +308,9 @@ pub enum Menu {
     Store,
     /// Daemons with wrong clocks, and lost primaries.
     Clocks,
-    /// All that take no preparation: not the last four.
+    /// Kills, freezes, partitions, planned operations and power loss: none of them may need an operator.
+    Production,
+    /// All that take no preparation: not the last five.
     All,
 }
 
@@ -337,9 +347,28 @@ impl Menu {
             Menu::Archive => fault.class() == Class::Archive || is_loss(fault),
             Menu::Store => fault.class() == Class::Store || is_loss(fault),
             Menu::Clocks => fault.class() == Class::Clock || is_loss(fault),
+            Menu::Production => {
+                *fault == Fault::CutPower
+                    || matches!(
+                        fault.class(),
+                        Class::Kill
+                            | Class::Stop
+                            | Class::Cut
+                            | Class::Split
+                            | Class::Degrade
+                            | Class::Operator
+                            | Class::Power
+                    )
+            }
             Menu::All => !fault.class().is_prepared(),
         };
-        all.filter(|it| is_possible(it) && is_on_it(it)).collect()
+        let copies = |fault| match fault {
+            Fault::ClusterPowerLoss => vec![fault; POWER_LOSSES],
+            _ => vec![fault],
+        };
+        all.filter(|it| is_possible(it) && is_on_it(it))
+            .flat_map(copies)
+            .collect()
     }
 }
 

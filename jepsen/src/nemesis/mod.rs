@@ -123,6 +123,7 @@ fn begin(fault: Fault, cluster: &mut Cluster, target: usize, moment: Duration) -
         Class::Operator => people::ask(fault, cluster, target, moment),
         Class::Copy => copies::begin(fault, cluster, target),
         Class::Disk => disks::begin(fault, &mut cluster.members[target]),
+        Class::Power => cluster.cut_power(),
         Class::Archive | Class::Store => archive::begin(fault, cluster),
         Class::Clock => clocks::begin(fault, &cluster.members[target], moment),
     }

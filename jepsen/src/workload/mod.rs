@@ -137,7 +137,8 @@ impl Workloads {
                 manner,
             )?);
         }
-        let set = Set::start(cluster, if all.is_empty() { 8 } else { 3 }, manner)?;
+        let is_alone = all.is_empty() && cluster.profile().is_none();
+        let set = Set::start(cluster, if is_alone { 8 } else { 3 }, manner)?;
         Ok(Self { set, crews: all })
     }
 

@@ -1,0 +1,46 @@
+//! Starts and judges the workload of the production-like fixture.
+
+use anyhow::Result;
+use cluster_tests::Cluster;
+use cluster_tests::production::Application;
+
+use crate::checker::{Mode, Verdict};
+
+/// Starts the workload if the cluster is the production-like fixture.
+///
+/// # Errors
+/// A client does not work even without faults.
+pub fn start(cluster: &Cluster) -> Result<Option<Application>> {
+    let Some(profile) = cluster.profile() else {
+        return Ok(None);
+    };
+    eprintln!("{profile:?}");
+    let application = Application::start(cluster)?;
+    application.wait_progress(cluster)?;
+    Ok(Some(application))
+}
+
+/// Checks that every client works again and that its transactions were durable and atomic.
+pub fn check(application: Application, cluster: &Cluster, mode: Mode) -> Verdict {
+    let mut verdict = Verdict::new("application", String::new());
+    let progress = application.wait_progress(cluster);
+    match application.audit(cluster) {
+        Ok(audit) => {
+            verdict.looked_at = audit.summary;
+            if !audit.lost.is_empty() {
+                verdict.note("lost transactions", audit.lost);
+            }
+            if mode == Mode::Async {
+                verdict = verdict.forgiven();
+            }
+            if !audit.partial.is_empty() {
+                verdict.note("partial transactions", audit.partial);
+            }
+        }
+        Err(error) => verdict.unknown.push(format!("{error:#}")),
+    }
+    if let Err(error) = progress {
+        verdict.note("a client did not resume", [format!("{error:#}")]);
+    }
+    verdict
+}
