@@ -1,0 +1,65 @@
+//! Members of two releases apply the same Raft log, so they must agree on every command.
+
+use anyhow::{Result, ensure};
+use cluster_core::change::{Applied, Stamp, apply};
+use cluster_core::model::ClusterState;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::{fixtures, formats};
+
+/// A log in which a cluster forms, fails over and handles requests.
+pub fn log() -> Result<Vec<Stamp>> {
+    let lines = include_str!("../../daemon/core/tests/stored/commands-1.jsonl").lines();
+    lines.map(|line| Ok(serde_json::from_str(line)?)).collect()
+}
+
+fn released<T: Serialize + DeserializeOwned>(name: &str) -> Result<Vec<T>> {
+    let lines = formats::released::<T>(name)?;
+    lines
+        .iter()
+        .map(|line| Ok(serde_json::from_str(line)?))
+        .collect()
+}
+
+fn variant(stamp: &Stamp) -> Result<String> {
+    Ok(match serde_json::to_value(&stamp.command)? {
+        Value::Object(tagged) => tagged.keys().cloned().collect(),
+        unit => serde_json::from_value(unit)?,
+    })
+}
+
+/// Applies every released command to every released state, and to each state along `log`.
+#[test]
+fn commands_are_accepted_and_rejected_as_released() -> Result<()> {
+    let mut states: Vec<ClusterState> = released("cluster_state")?;
+    let mut state = ClusterState::default();
+    for (index, stamp) in (1..).zip(log()?) {
+        if apply(&mut state, index, &stamp) == Ok(Applied::Changed) {
+            states.push(state.clone());
+        }
+    }
+    let mut rows = Vec::new();
+    for stamp in released::<Stamp>("command")?.iter().chain(&log()?) {
+        let outcome = |state: &ClusterState| match apply(&mut state.clone(), 100, stamp) {
+            Ok(Applied::Changed) => 'C',
+            Ok(Applied::Unchanged) => 'u',
+            Err(_) => '-',
+        };
+        let outcomes: String = states.iter().map(outcome).collect();
+        rows.push(format!("{outcomes} {}", variant(stamp)?));
+    }
+    let expected = fixtures::lines("command_outcomes.txt", || Ok(rows.clone()))?;
+    ensure!(
+        rows.len() == expected.len(),
+        "the number of commands changed"
+    );
+    for (number, (now, before)) in (1..).zip(rows.iter().zip(&expected)) {
+        ensure!(
+            now == before,
+            "command_outcomes.txt:{number}\nreleased {before}\nnow      {now}"
+        );
+    }
+    Ok(())
+}

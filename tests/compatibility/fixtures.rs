@@ -1,0 +1,47 @@
+//! Reads the fixtures of the previous release, and records them when a release is made.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+
+const RELEASE: &str = "0.1.0";
+
+/// Names in the public interface, one per line of a fixture.
+pub type Names = BTreeSet<String>;
+
+/// The path of a fixture. With `RECORD_RELEASE` set, `record` creates a missing one; none is ever overwritten.
+pub fn path(name: &str, record: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("compatibility")
+        .join(RELEASE);
+    let path = folder.join(name);
+    if !path.exists() && std::env::var_os("RECORD_RELEASE").is_some() {
+        fs::create_dir_all(folder)?;
+        record(&path)?;
+    }
+    Ok(path)
+}
+
+/// The lines of a text fixture.
+pub fn lines(name: &str, record: impl FnOnce() -> Result<Vec<String>>) -> Result<Vec<String>> {
+    let path = path(name, |path| {
+        Ok(fs::write(path, record()?.join("\n") + "\n")?)
+    })?;
+    let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+    ensure!(!text.trim().is_empty(), "{} is empty", path.display());
+    Ok(text.lines().map(str::to_owned).collect())
+}
+
+/// Fails if a name in the fixture is not in `current`. Additional names are allowed.
+pub fn require_no_removals(name: &str, current: &Names) -> Result<()> {
+    let mut removed = lines(name, || Ok(current.iter().cloned().collect()))?;
+    removed.retain(|line| !current.contains(line));
+    ensure!(
+        removed.is_empty(),
+        "removed or changed since {RELEASE} ({name}):\n{}",
+        removed.join("\n")
+    );
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! Every serialized document of the previous release decodes, and encodes again without loss.
+
+use anyhow::{Context, Result, ensure};
+use cluster_backup as backup;
+use cluster_core::{change, model};
+use clusterd::{config, postgres, raft};
+use clusterd_guard::protocol as guard;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::{fixtures, samples};
+
+/// How a format may change between releases.
+#[derive(Clone, Copy, PartialEq)]
+enum Policy {
+    /// The previous release rejects unknown fields, so its values must encode exactly as before.
+    Exact,
+    /// Fields may be added.
+    Extensible,
+}
+
+/// The released samples of a format, as JSON lines.
+pub fn released<T: Serialize + DeserializeOwned>(name: &str) -> Result<Vec<String>> {
+    fixtures::lines(&format!("{name}.jsonl"), || {
+        let values = samples::of::<T>()?.values;
+        let mut lines = Vec::new();
+        for value in values {
+            let line = serde_json::to_string(&value)?;
+            if !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+        Ok(lines)
+    })
+}
+
+fn check<T: Serialize + DeserializeOwned>(name: &str, policy: Policy) -> Result<()> {
+    for (number, line) in (1..).zip(released::<T>(name)?) {
+        let place = format!("{name}.jsonl:{number}");
+        let decoded: T = serde_json::from_str(&line).with_context(|| place.clone())?;
+        let old: Value = serde_json::from_str(&line)?;
+        let new: Value = serde_json::from_slice(&serde_json::to_vec(&decoded)?)?;
+        let lost = missing(&old, &new, "");
+        ensure!(lost.is_empty(), "{place}: lost or changed {lost:?}");
+        let added = missing(&new, &old, "");
+        ensure!(
+            policy == Policy::Extensible || added.is_empty(),
+            "{place}: added {added:?}"
+        );
+    }
+    Ok(())
+}
+
+/// The paths of `expected` that are absent from `actual` or have another value there.
+fn missing(expected: &Value, actual: &Value, path: &str) -> Vec<String> {
+    match (expected, actual) {
+        (Value::Object(expected), Value::Object(actual)) => expected
+            .iter()
+            .flat_map(|(key, value)| match actual.get(key) {
+                Some(other) => missing(value, other, &format!("{path}.{key}")),
+                None => vec![format!("{path}.{key}")],
+            })
+            .collect(),
+        (Value::Array(expected), Value::Array(actual)) if expected.len() == actual.len() => {
+            expected
+                .iter()
+                .zip(actual)
+                .flat_map(|(value, other)| missing(value, other, path))
+                .collect()
+        }
+        _ if expected == actual => Vec::new(),
+        _ => vec![path.to_owned()],
+    }
+}
+
+macro_rules! formats {
+    ($($name:ident: $type:ty, $policy:ident;)*) => {$(
+        #[test]
+        fn $name() -> Result<()> {
+            check::<$type>(stringify!($name), Policy::$policy)
+        }
+    )*};
+}
+
+formats! {
+    command: change::Stamp, Exact;
+    cluster_state: model::ClusterState, Exact;
+    member_report: model::MemberReport, Extensible;
+    raft_identity: raft::Identity, Exact;
+    raft_store_mark: raft::mark::StoreMark, Exact;
+    raft_snapshot_meta: raft::types::SnapshotMeta, Exact;
+    raft_vote: raft::types::Vote, Exact;
+    guard_request: guard::RequestLine, Exact;
+    guard_reply: guard::GuardLine, Extensible;
+
+    config_file: config::file::File, Extensible;
+    member_record: model::view::Durable, Extensible;
+    known_slot: model::slots::KnownSlot, Extensible;
+    restored_note: model::snapshot::RestoredNote, Extensible;
+    postgres_access: postgres::AccessLines, Extensible;
+    postgres_config_inputs: postgres::ConfigInputs, Extensible;
+    postgres_imported: postgres::Imported, Extensible;
+
+    backup_manifest: backup::Manifest, Extensible;
+    backup_unfinished: backup::pieces::Unfinished, Extensible;
+    backup_pin: backup::holds::Pin, Extensible;
+    backup_lease: backup::holds::Lease, Extensible;
+    backup_prune_record: backup::prune::Record, Extensible;
+    backup_verify_report: backup::verify::Report, Extensible;
+    backup_audit: backup::survey::Survey, Extensible;
+    backup_copy_report: backup::copy::Copied, Extensible;
+    backup_rebuild_progress: backup::rebuilt::Said, Extensible;
+    snapshot_document: backup::snapshot::Document, Extensible;
+}
+
+/// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.
+#[test]
+fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {
+    let mut names = fixtures::Names::new();
+    for (format, enums) in [
+        ("member_report", samples::of::<model::MemberReport>()?.enums),
+        ("guard_request", samples::of::<guard::RequestLine>()?.enums),
+        ("guard_reply", samples::of::<guard::GuardLine>()?.enums),
+    ] {
+        for (path, variants) in enums {
+            let mut variants = variants.to_vec();
+            variants.sort_unstable();
+            names.insert(format!("{format}.{path}: {}", variants.join(" ")));
+        }
+    }
+    fixtures::require_no_removals("closed_enums.txt", &names)
+}
+
+#[test]
+fn comparison_finds_removed_and_changed_values_but_not_additions() {
+    let old = json!({"a": [{"b": null, "c": 1}], "d": [1]});
+    let extended = json!({"a": [{"b": null, "c": 1, "e": 2}], "d": [1]});
+    assert!(missing(&old, &extended, "").is_empty());
+    let broken = json!({"a": [{"c": "1"}], "d": []});
+    assert_eq!(missing(&old, &broken, ""), [".a.b", ".a.c", ".d"]);
+}

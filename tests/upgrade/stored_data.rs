@@ -1,0 +1,153 @@
+//! State directories, repositories and snapshots written by the previous release remain usable.
+//!
+//! They contain whole databases, so the release's binaries write them during the test.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use cluster_tests::host::Host;
+use cluster_tests::member::give_to_postgres;
+use cluster_tests::{Cluster, PATIENCE, Wanted, programs, wait_until};
+
+use crate::release;
+
+const ROWS: &str = "SELECT n FROM kept ORDER BY n";
+
+/// Takes a snapshot and returns its UUID once it is complete.
+pub fn take_snapshot(cluster: &Cluster) -> Result<String> {
+    // The request is refused until a member reports that it can take the snapshot.
+    let reply = wait_until("an accepted snapshot", PATIENCE, || {
+        match cluster.send(0, "POST", "/snapshot", r#"{"plain":true}"#) {
+            Ok(answer) if answer.status == 200 => Ok(answer.json()),
+            other => Err(format!("{other:?}")),
+        }
+    })?;
+    let uuid = reply["uuid"]
+        .as_str()
+        .with_context(|| format!("no uuid in {reply}"))?;
+    wait_until("a complete snapshot", 2 * PATIENCE, || {
+        match cluster
+            .get(0, &format!("/snapshot/{uuid}"))
+            .map(|answer| answer.json())
+        {
+            Ok(status) if status["status"] == "completed" => Ok(uuid.to_owned()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+}
+
+/// Runs the cluster's installed `clusterd-backup`.
+fn backup_tool(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+    let mut command = cluster
+        .clients
+        .command_as_postgres(&cluster.backup_program());
+    command.args(arguments);
+    Host::run(command)
+}
+
+fn text(path: &Path) -> Result<&str> {
+    path.to_str().context("the path is not UTF-8")
+}
+
+/// Encrypts the repository of a cluster that has not started yet, and returns the path of the key.
+fn encrypt_repository(cluster: &Cluster) -> Result<String> {
+    let keys = cluster.folder.join("keys");
+    fs::create_dir(&keys)?;
+    give_to_postgres(&keys)?;
+    let key = format!("{}/backup.key", text(&keys)?);
+    let recipient = backup_tool(cluster, &["key", "generate", &key])?;
+    let table = format!("[backup]\nrecipients = [\"{}\"]", recipient.trim());
+    for member in 0..cluster.members.len() {
+        cluster.edit_config(member, "[backup]", &table)?;
+    }
+    Ok(key)
+}
+
+#[test]
+fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> Result<()> {
+    let wanted = Wanted::new("upgrade-stored").preset("wan").repository();
+    let mut cluster = wanted.programs(release::folder()?).make()?;
+    let key = encrypt_repository(&cluster)?;
+    cluster.start_all()?;
+    let primary = cluster.wait_healthy(PATIENCE)?;
+    let settings = [
+        "parameters.work_mem=7MB",
+        "slots.feed=physical",
+        "hba.10=host all guest ::1/128 reject",
+    ];
+    release::ctl(&cluster, &[&["settings", "set"], &settings[..]].concat())?;
+    cluster.sql(primary, "CREATE TABLE kept AS SELECT 1 AS n")?;
+    release::ctl(&cluster, &["backup", "create"])?;
+    cluster.sql(primary, "INSERT INTO kept VALUES (2)")?;
+    cluster.wait_archived()?;
+
+    // Rename, as a package manager does: the old binary may be running.
+    let staged = cluster.folder.join("clusterd-backup.new");
+    fs::copy(programs::ours("clusterd-backup")?, &staged)?;
+    fs::rename(staged, cluster.backup_program())?;
+    // The primary first, which is the order that the rolling upgrade test does not cover.
+    for offset in 0..3 {
+        let member = (primary + offset) % 3;
+        let postmaster = cluster.members[member].postmaster_pid()?;
+        cluster.members[member].upgrade()?;
+        ensure!(
+            cluster.wait_healthy(PATIENCE)? == primary,
+            "unexpected failover"
+        );
+        ensure!(
+            cluster.members[member].postmaster_pid()? == postmaster,
+            "PostgreSQL was restarted"
+        );
+    }
+    let settings = "SELECT current_setting('work_mem') FROM pg_replication_slots, pg_hba_file_rules \
+        WHERE slot_name = 'feed' AND user_name = '{guest}'";
+    ensure!(
+        cluster.sql(primary, settings)? == ["7MB"],
+        "settings were lost"
+    );
+    cluster.sql(primary, "INSERT INTO kept VALUES (3)")?;
+    cluster.wait_archived()?;
+
+    let restored = cluster.restore("copy", &["--latest", "--identity", &key])?;
+    assert_eq!(restored.sql(ROWS)?, ["1", "2", "3"]);
+    restored.remove()?;
+    cluster.finish()
+}
+
+#[test]
+fn released_snapshot_starts_a_current_cluster() -> Result<()> {
+    let wanted = Wanted::new("upgrade-snapshot").members(2, 1);
+    let old = wanted.programs(release::folder()?).start()?;
+    let primary = old.wait_primary(PATIENCE)?;
+    old.sql(primary, "CREATE TABLE kept AS SELECT 1 AS n")?;
+    old.wait_level(primary, PATIENCE)?;
+    let uuid = take_snapshot(&old)?;
+
+    let mut new = Wanted::new("upgrade-restored").members(2, 1).make()?;
+    let file = new.folder.join("snapshot.tar");
+    let mut download = old.ctl_command(&["snapshot", "download", &uuid])?;
+    ensure!(
+        download.stdout(File::create(&file)?).status()?.success(),
+        "the download failed"
+    );
+    old.finish()?;
+
+    fs::copy(programs::ours("clusterd-backup")?, new.backup_program())?;
+    let (into, bin) = (new.members[0].data_dir(), &new.members[0].bin);
+    backup_tool(
+        &new,
+        &[
+            "snapshot",
+            "restore",
+            text(&file)?,
+            "--into",
+            text(&into)?,
+            "--bin-dir",
+            text(bin)?,
+        ],
+    )?;
+    new.start_all()?;
+    assert_eq!(new.sql(new.wait_healthy(2 * PATIENCE)?, ROWS)?, ["1"]);
+    new.finish()
+}
