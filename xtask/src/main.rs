@@ -3,25 +3,25 @@
 //! Not for anything a user of the cluster runs: that is `clusterctl`. Commands print what they run,
 //! so that each step can be repeated by hand.
 
+mod apt;
 mod campaign;
 mod dist;
 mod majors;
 mod mutants;
+mod nextest;
 mod previous;
 mod root;
 mod run;
+mod selection;
 mod setup;
-mod suites;
-mod tally;
 mod targets;
-mod turns;
+mod testing;
+mod tools;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-
-use suites::Share;
 
 /// Every developer command of Matriarch.
 #[derive(Parser)]
@@ -33,7 +33,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Install what is missing on a fresh Debian or Ubuntu: PostgreSQL, HAProxy, PgBouncer, nftables, containers.
+    /// Install what the tests need on Debian or Ubuntu, without starting or enabling any service.
     Setup,
     /// Three members with real PostgreSQL on loopback addresses, until Ctrl-C.
     Demo {
@@ -47,20 +47,9 @@ enum Command {
         #[arg(long, default_value = "lan")]
         preset: String,
     },
-    /// Everything CI runs, in order; the last line is `N passed, N failed`.
-    Test {
-        /// Only suites whose name contains this.
-        #[arg(long, value_name = "TEXT")]
-        only: Option<String>,
-        /// Every scenario, not only the share whose turn it is at this commit.
-        #[arg(long)]
-        all: bool,
-        /// This share of the scenarios instead.
-        #[arg(long, value_name = "N", conflicts_with = "all",
-              value_parser = clap::value_parser!(u8).range(1..=turns::TURNS as i64))]
-        share: Option<u8>,
-    },
-    /// What can be told without a cluster: format, lints, levels 1 to 4, documentation, tidy.
+    /// Run rustfmt, clippy and the default test set, as CI does; the last line is `N passed, N failed`.
+    Test(testing::Options),
+    /// Run rustfmt, clippy and the tests that need neither root nor PostgreSQL.
     Check,
     /// Format, and apply what clippy can repair.
     Fix,
@@ -171,41 +160,34 @@ enum Bench {
 
 fn main() -> ExitCode {
     let done = match Arguments::parse().command {
-        Command::Setup => setup::install_missing(),
+        Command::Setup => setup::install_for_tests(),
         Command::Demo {
             kill_primary,
             backup,
             preset,
-        } => suites::demo(kill_primary, backup, &preset),
-        Command::Test { only, all, share } => {
-            let share = match (all, share) {
-                (true, _) => Share::All,
-                (false, Some(number)) => Share::One(usize::from(number) - 1),
-                (false, None) => Share::One(turns::of_commit()),
-            };
-            return suites::test(only.as_deref(), share);
-        }
-        Command::Check => return suites::check(),
-        Command::Fix => suites::fix(),
-        Command::Simulate(wanted) => suites::simulate(&wanted),
+        } => tools::demo(kill_primary, backup, &preset),
+        Command::Test(options) => return testing::test(&options),
+        Command::Check => return testing::check(),
+        Command::Fix => tools::fix(),
+        Command::Simulate(wanted) => tools::simulate(&wanted),
         Command::Bench {
             what: Bench::Failover { arguments },
-        } => suites::release_tool("bench-failover", &arguments),
+        } => tools::release_tool("bench-failover", &arguments),
         Command::Bench {
             what: Bench::Idle { seconds, preset },
-        } => suites::bench_idle(seconds, &preset),
+        } => tools::bench_idle(seconds, &preset),
         Command::Bench {
             what: Bench::Backup { arguments },
-        } => suites::release_tool("bench-backup", &arguments),
+        } => tools::release_tool("bench-backup", &arguments),
         Command::Bench {
             what: Bench::Throughput { arguments },
-        } => suites::release_tool("bench-throughput", &arguments),
+        } => tools::release_tool("bench-throughput", &arguments),
         Command::Mutants(wanted) => return mutants::campaign(&wanted),
         Command::Dist { allow_changes } => dist::make(allow_changes),
-        Command::Restores { arguments } => suites::release_tool("restores", &arguments),
-        Command::Storm { arguments } => suites::release_tool("storm", &arguments),
+        Command::Restores { arguments } => tools::release_tool("restores", &arguments),
+        Command::Storm { arguments } => tools::release_tool("storm", &arguments),
         Command::Campaign(wanted) => campaign::run(&wanted),
-        Command::Chaos { arguments } => suites::chaos(&arguments),
+        Command::Chaos { arguments } => tools::release_tool("cluster-jepsen", &arguments),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

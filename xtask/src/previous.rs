@@ -1,86 +1,54 @@
-//! The programs of the newest earlier commit that has others than this tree, for the rolling upgrade.
+//! Builds the binaries of the previous release for the upgrade tests.
 //!
-//! They are built below the target folder, in a folder of their own, so that nothing is mixed. The
-//! surprise: that folder begins with what is already compiled of foreign crates, because compiling them a
-//! second time would take minutes and give the same.
+//! The build uses its own target directory, seeded with the dependencies that are already compiled.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::run::{cargo, repository, run, target_folder};
+use crate::tools::PROGRAMS;
 
-/// What the programs are made of.
-const SOURCES: &[&str] = &[
-    "Cargo.lock",
-    "ctl/src",
-    "daemon/backup/src",
-    "daemon/core/src",
-    "daemon/guard/src",
-    "daemon/src",
-    "proto",
-];
+/// The commit of release 0.1.0.
+const RELEASE: &str = "ebb1f85429b3e8861f3ef96ce6eb6c65a2b4fd9c";
 
-const PROGRAMS: &[&str] = &["clusterd", "clusterd-guard", "clusterctl"];
+/// Names the directory that holds the release's binaries.
+pub const VARIABLE: &str = "MATRIARCH_EARLIER_PROGRAMS";
 
-/// The earlier programs, or why there are none.
-pub enum Previous {
-    /// The folder they are in.
-    Built(PathBuf),
-    /// A sentence: this checkout does not have an earlier commit.
-    NotThere(String),
-}
-
-/// Builds them, unless they are there.
+/// Returns the directory with the release's binaries, building them if necessary.
 ///
 /// # Errors
-/// The earlier commit does not build.
-pub fn build() -> Result<Previous> {
-    let commit = match find()? {
-        Some(commit) => commit,
-        None => {
-            let why = "no earlier commit with other programs is in this checkout (a shallow clone, or the first commit)";
-            return Ok(Previous::NotThere(why.to_owned()));
-        }
-    };
-    let folder = target_folder().join("previous");
-    let (programs, stamp) = (folder.join("programs"), folder.join("commit"));
-    let is_there = PROGRAMS.iter().all(|name| programs.join(name).exists())
-        && fs::read_to_string(&stamp).is_ok_and(|built| built == commit);
-    if !is_there {
-        eprintln!("xtask: builds the programs of commit {commit} for the rolling upgrade");
-        take_out(&commit, &folder)?;
-        seed(&folder.join("build"));
-        compile(&folder)?;
-        fs::create_dir_all(&programs).context("make a folder for programs")?;
-        for name in PROGRAMS {
-            let built = folder.join("build/debug").join(name);
-            fs::copy(&built, programs.join(name))
-                .with_context(|| format!("copy {}", built.display()))?;
-        }
-        fs::write(&stamp, &commit).context("note which commit it is")?;
+/// The commit is not in this checkout, or does not build.
+pub fn binaries() -> Result<PathBuf> {
+    if let Some(folder) = std::env::var_os(VARIABLE) {
+        return Ok(std::path::absolute(folder)?);
     }
-    Ok(Previous::Built(programs))
-}
-
-/// The newest commit of this line whose programs differ from those of the tree as it is now.
-fn find() -> Result<Option<String>> {
-    let mut list = git(&["rev-list", "--first-parent", "--max-count=200", "HEAD"]);
-    let answer = list.output().context("start git")?;
-    let text = String::from_utf8_lossy(&answer.stdout).into_owned();
-    for commit in text.lines() {
-        let differs = git(&["diff", "--quiet", commit, "--"])
-            .args(SOURCES)
-            .status()
-            .context("start git")?;
-        // 0: the same; 1: not the same; anything else: it cannot be told.
-        if differs.code() == Some(1) {
-            return Ok(Some(commit.to_owned()));
-        }
+    let previous = target_folder().join("previous");
+    let (programs, work) = (previous.join(RELEASE), previous.join("work"));
+    if PROGRAMS.iter().all(|name| programs.join(name).exists()) {
+        return Ok(programs);
     }
-    Ok(None)
+    let found = git(&["cat-file", "-e", RELEASE])
+        .status()
+        .context("start git")?;
+    ensure!(
+        found.success(),
+        "the upgrade tests need commit {RELEASE}: run `git fetch --unshallow`, \
+         or set {VARIABLE} to a directory with that release's binaries"
+    );
+    take_out(RELEASE, &work)?;
+    seed(&work.join("build"));
+    compile(&work)?;
+    fs::create_dir_all(&programs).with_context(|| format!("create {}", programs.display()))?;
+    for name in PROGRAMS {
+        let built = work.join("build/debug").join(name);
+        fs::rename(&built, programs.join(name))
+            .with_context(|| format!("move {}", built.display()))?;
+    }
+    fs::remove_dir_all(&work).with_context(|| format!("remove {}", work.display()))?;
+    Ok(programs)
 }
 
 fn git(arguments: &[&str]) -> Command {
@@ -112,11 +80,14 @@ fn compile(folder: &Path) -> Result<()> {
     for program in PROGRAMS {
         build.args(["--bin", program]);
     }
+    // These affect only the workspace's crates, so the seeded dependencies stay fresh.
+    build.args(["--config", "profile.dev.debug=false"]);
+    build.args(["--config", "profile.dev.package.cluster-core.opt-level=0"]);
     build
         .current_dir(folder.join("source"))
         .env("CARGO_TARGET_DIR", folder.join("build"))
         .env("CARGO_INCREMENTAL", "0");
-    run(build).context("the earlier commit does not build")
+    run(build).context("the previous release does not build")
 }
 
 /// Begins the folder with what is compiled of foreign crates already. Whatever of this fails costs time

@@ -1,5 +1,6 @@
 //! Running programs: said before it is done, ended with a message that names the program.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -19,7 +20,14 @@ pub fn target_folder() -> PathBuf {
 
 /// `cargo` with arguments, in the repository.
 pub fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
+    let mut command = in_repository(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(arguments);
+    command
+}
+
+/// A command that runs in the repository and may invoke cargo.
+pub fn in_repository(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     // What cargo told this program about itself. Build scripts look at it, and would run again, with all that
     // depends on them, whenever somebody changes between `cargo` and `cargo xtask`.
     for (name, _) in std::env::vars_os() {
@@ -28,7 +36,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    command.args(arguments).current_dir(repository());
+    command.current_dir(repository());
     command
 }
 

@@ -1,39 +1,99 @@
-//! `setup`: what a fresh Debian or Ubuntu with only a Rust toolchain lacks, installed once.
-//!
-//! PostgreSQL of the distribution comes from its packages, the other majors as `majors` says.
+//! Installs the external software that a command needs, and nothing else.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
 use crate::run::{find_program, run, target_folder};
-use crate::{majors, root};
+use crate::{apt, majors, nextest, root};
 
-/// A program, and the package that brings it.
-const PROGRAMS: &[(&str, &str)] = &[
-    ("ip", "iproute2"),
-    ("nft", "nftables"),
-    ("haproxy", "haproxy"),
-    ("keepalived", "keepalived"),
-    ("pgbouncer", "pgbouncer"),
-    ("unzip", "unzip"),
-    ("nsenter", "util-linux"),
-    ("setpriv", "util-linux"),
-    ("mkfs.ext4", "e2fsprogs"),
-    ("psql", "postgresql-client"),
-    ("systemd-nspawn", "systemd-container"),
-    ("systemctl", "systemd"),
-    ("chrt", "util-linux"),
-    ("cc", "build-essential"),
-    ("chromium", "chromium"),
-    ("promtool", "prometheus"),
-    ("patroni", "patroni"),
-    ("pgbackrest", "pgbackrest"),
-    ("zstd", "zstd"),
-    ("etcd", "etcd-server"),
-];
+/// External software that a command needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// The distribution's PostgreSQL.
+    Postgres,
+    /// A specific major version of PostgreSQL.
+    Major(u32),
+    /// Tools that give test hosts their own network, disks, clocks and certificates.
+    Hosts,
+    /// HAProxy.
+    Haproxy,
+    /// pgBackRest.
+    Pgbackrest,
+    /// Python with pip and venv.
+    Python,
+    /// An S3 server.
+    ObjectStore,
+    /// A newer Patroni than the distribution's, and etcd.
+    RecentPatroni,
+    /// The remaining software that the scenarios integrate with.
+    Integrations,
+}
+
+impl Need {
+    /// Pairs of an executable and the package that provides it.
+    fn executables(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Need::Postgres => &[("setpriv", "util-linux")],
+            Need::Major(_) | Need::ObjectStore => &[],
+            Need::Hosts => &[
+                ("ip", "iproute2"),
+                ("nft", "nftables"),
+                ("nsenter", "util-linux"),
+                ("mkfs.ext4", "e2fsprogs"),
+                ("cc", "build-essential"),
+                ("openssl", "openssl"),
+            ],
+            Need::Haproxy => &[("haproxy", "haproxy")],
+            Need::Pgbackrest => &[("pgbackrest", "pgbackrest"), ("zstd", "zstd")],
+            Need::Python => &[("unzip", "unzip")],
+            Need::RecentPatroni => &[("etcd", "etcd-server")],
+            Need::Integrations => &[
+                ("keepalived", "keepalived"),
+                ("pgbouncer", "pgbouncer"),
+                ("systemd-nspawn", "systemd-container"),
+                ("systemctl", "systemd"),
+                ("chromium", "chromium"),
+                ("promtool", "prometheus"),
+                ("patroni", "patroni"),
+                ("etcd", "etcd-server"),
+            ],
+        }
+    }
+
+    fn missing_packages(self) -> Vec<&'static str> {
+        let mut missing = match self {
+            Need::Postgres if majors::distribution_servers().is_empty() => vec!["postgresql"],
+            Need::Python if !has_module("pip") || !has_module("ensurepip") => {
+                vec!["python3-pip", "python3-venv"]
+            }
+            _ => Vec::new(),
+        };
+        for (executable, package) in self.executables() {
+            if find_program(executable).is_none() {
+                missing.push(package);
+            }
+        }
+        missing
+    }
+
+    /// Fetches the parts that are not distribution packages.
+    fn fetch(self) -> Result<()> {
+        let grafana = target_folder().join("grafana");
+        match self {
+            Need::Major(number) => majors::fetch(number),
+            Need::ObjectStore if !object_store().exists() => fetch_object_store(),
+            Need::RecentPatroni => fetch_patroni(),
+            Need::Integrations if !grafana.join("bin/python").exists() => {
+                fetch_python("python3", &grafana, &GRAFANA)
+            }
+            _ => Ok(()),
+        }
+    }
+}
 
 /// S3 and its users, for tests.
 const OBJECT_STORE: [&str; 3] = ["moto[iam,s3]==5.2.5", "flask==3.1.3", "flask-cors==6.0.5"];
@@ -44,19 +104,32 @@ const GRAFANA: [&str; 1] = ["grafana-foundation-sdk==1769699998!10.1.0"];
 /// The manager that chaos is tried with, and its way to PostgreSQL.
 const PATRONI: [&str; 2] = ["patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"];
 
-/// Installs what is missing; says what it does, and nothing when all is there.
-pub fn install_missing() -> Result<()> {
+/// Installs whichever of `needs` are missing.
+pub fn install(needs: &[Need]) -> Result<()> {
     root::require()?;
-    install_packages()?;
-    majors::fetch_missing()?;
-    if !object_store().exists() {
-        fetch_object_store()?;
+    let packages: BTreeSet<_> = needs
+        .iter()
+        .flat_map(|need| need.missing_packages())
+        .collect();
+    if !packages.is_empty() {
+        apt::install(&Vec::from_iter(packages))?;
     }
-    let grafana = target_folder().join("grafana");
-    match grafana.join("bin/python").exists() {
-        true => Ok(()),
-        false => fetch_python("python3", &grafana, &GRAFANA),
-    }
+    needs.iter().try_for_each(|need| need.fetch())
+}
+
+/// Installs everything that `cargo xtask test` needs.
+pub fn install_for_tests() -> Result<()> {
+    let mut needs = vec![
+        Need::Postgres,
+        Need::Hosts,
+        Need::Haproxy,
+        Need::Pgbackrest,
+        Need::ObjectStore,
+        Need::Integrations,
+    ];
+    needs.extend(majors::numbers().map(Need::Major));
+    install(&needs)?;
+    nextest::install()
 }
 
 /// The program of a server of object storage, with users and their rights.
@@ -73,7 +146,7 @@ fn fetch_object_store() -> Result<()> {
 }
 
 /// A newer Patroni than the distribution's, where user postgres can run it.
-pub fn fetch_patroni() -> Result<()> {
+fn fetch_patroni() -> Result<()> {
     let link = target_folder().join("postgres/patroni");
     if link.join("bin/patroni").exists() {
         return Ok(());
@@ -90,6 +163,7 @@ pub fn fetch_patroni() -> Result<()> {
 
 /// Into an environment of Python's own.
 fn fetch_python(python: &str, folder: &Path, packages: &[&str]) -> Result<()> {
+    install(&[Need::Python])?;
     let mut make = Command::new(python);
     make.args(["-m", "venv", "--clear"]).arg(folder);
     run(make).context("could not make a place for programs of Python (Debian: python3-venv)")?;
@@ -98,67 +172,6 @@ fn fetch_python(python: &str, folder: &Path, packages: &[&str]) -> Result<()> {
         .args(["-m", "pip", "install", "--quiet"])
         .args(packages);
     run(install).with_context(|| format!("could not fetch {}", packages.join(" ")))
-}
-
-fn install_packages() -> Result<()> {
-    let mut wanted: Vec<&str> = PROGRAMS
-        .iter()
-        .filter(|(program, _)| find_program(program).is_none())
-        .map(|(_, package)| *package)
-        .collect();
-    if majors::distribution_servers().is_empty() {
-        wanted.push("postgresql");
-    }
-    if !has_pip() {
-        wanted.extend(["python3", "python3-pip"]);
-    }
-    if !has_module("ensurepip") {
-        wanted.push("python3-venv");
-    }
-    wanted.sort_unstable();
-    wanted.dedup();
-    if wanted.is_empty() {
-        return Ok(());
-    }
-    if find_program("apt-get").is_none() {
-        bail!(
-            "install these with your system's package manager: {}",
-            wanted.join(" ")
-        );
-    }
-    forbid_default_cluster()?;
-    let mut update = root::command("apt-get");
-    update.args(["-q", "update"]);
-    run(update)?;
-    let mut install = root::command("env");
-    install.args([
-        "DEBIAN_FRONTEND=noninteractive",
-        "apt-get",
-        "-q",
-        "install",
-        "-y",
-    ]);
-    install.arg("--no-install-recommends").args(&wanted);
-    run(install).with_context(|| format!("could not install: {}", wanted.join(" ")))
-}
-
-/// The distribution's package makes and starts a cluster on port 5432 unless told not to.
-fn forbid_default_cluster() -> Result<()> {
-    let file = Path::new("/etc/postgresql-common/createcluster.conf");
-    if file.exists() {
-        return Ok(());
-    }
-    let mut shell = root::command("sh");
-    shell.args([
-        "-c",
-        "mkdir -p \"${0%/*}\" && echo 'create_main_cluster = false' > \"$0\"",
-    ]);
-    shell.arg(file);
-    run(shell)
-}
-
-fn has_pip() -> bool {
-    has_module("pip")
 }
 
 fn has_module(name: &str) -> bool {

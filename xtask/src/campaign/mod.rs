@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::run::{repository, target_folder};
-use crate::{root, suites};
+use crate::{root, tools};
 use profiles::{PROFILES, Profile};
 use record::Record;
 
@@ -89,7 +89,8 @@ pub fn run(wanted: &Wanted) -> Result<()> {
     let build = match &wanted.programs {
         Some(folder) => Build::copy(folder)?,
         None => {
-            suites::build_release(TOOL)?;
+            let arguments: Vec<_> = chosen.iter().flat_map(|profile| profile.words).collect();
+            tools::build_release(TOOL, &arguments)?;
             Build::copy(&target_folder().join("release"))?
         }
     };
@@ -241,7 +242,7 @@ impl Build {
     fn copy(from: &Path) -> Result<Self> {
         let programs = target_folder().join(format!("chaos/programs-{}", std::process::id()));
         std::fs::create_dir_all(&programs).context("make the folder of programs")?;
-        for name in suites::PROGRAMS.iter().chain([&TOOL]) {
+        for name in tools::PROGRAMS.iter().chain([&TOOL]) {
             std::fs::copy(from.join(name), programs.join(name))
                 .with_context(|| format!("copy {name}"))?;
         }

@@ -50,6 +50,8 @@ pub const PROFILES: &[Profile] = &[
         "async-histories",
         &["--mode", "async", "--menu", "members", "--workload", "all"],
     ),
+    three("production", &["--production"]),
+    three("production-18", &["--production", "--major", "18"]),
     three("fast", &["--preset", "fast", "--menu", "members"]),
     three("wan", &["--preset", "wan", "--menu", "members"]),
     three(

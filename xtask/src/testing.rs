@@ -1,0 +1,132 @@
+//! `cargo xtask test` and `cargo xtask check`.
+
+use std::fs;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use clap::Args;
+
+use crate::nextest::{self, Counts};
+use crate::run::{cargo, repository, run};
+use crate::selection::{self, DEFAULT_SCENARIOS};
+use crate::{majors, previous, root, setup};
+
+/// Options of `cargo xtask test`.
+#[derive(Args)]
+pub struct Options {
+    /// Run every scenario, and the PostgreSQL tests on every major version.
+    #[arg(long)]
+    all: bool,
+    /// Run only this test target, or the tests whose name contains this text, without lints. Repeatable.
+    #[arg(long, value_name = "NAME")]
+    only: Vec<String>,
+    /// Arguments for `cargo nextest run`, such as `--no-capture`.
+    #[arg(last = true)]
+    nextest: Vec<String>,
+}
+
+/// The cargo commands that check what nextest does not.
+const CHECKS: &[&[&str]] = &[
+    &["fmt", "--all", "--check"],
+    &[
+        "clippy",
+        "--workspace",
+        "--all-targets",
+        "--quiet",
+        "--",
+        "-Dwarnings",
+    ],
+    &["test", "--workspace", "--doc", "--quiet"],
+];
+
+/// Runs the selected tests and prints `N passed, N failed`.
+pub fn test(options: &Options) -> ExitCode {
+    if let Err(error) = setup::install_for_tests() {
+        return report(Err(error), Vec::new());
+    }
+    let mut errors = if options.only.is_empty() {
+        run_checks()
+    } else {
+        Vec::new()
+    };
+    let counts = run_tests(options, &mut errors);
+    report(counts, errors)
+}
+
+/// Runs the lints and the tests that need neither root nor external software.
+pub fn check() -> ExitCode {
+    let errors = run_checks();
+    let counts = nextest::install().and_then(|()| {
+        let command = nextest::command(&["run", "--workspace", "-E", selection::UNPRIVILEGED]);
+        nextest::run(command, "default")
+    });
+    report(counts, errors)
+}
+
+fn run_checks() -> Vec<anyhow::Error> {
+    CHECKS
+        .iter()
+        .filter_map(|arguments| run(cargo(arguments)).err())
+        .collect()
+}
+
+fn run_tests(options: &Options, errors: &mut Vec<anyhow::Error>) -> Result<Counts> {
+    let filter = filter(options)?;
+    let mut command = nextest::command(&["run", "--workspace", "-E", &filter]);
+    command.args(&options.nextest);
+    command.env("MATRIARCH_OBJECT_STORE", setup::object_store());
+    if !options.all && std::env::var_os("MATRIARCH_PG_BINS").is_none() {
+        command.env(
+            "MATRIARCH_PG_BINS",
+            std::env::join_paths(majors::default_servers()?)?,
+        );
+    }
+    if nextest::list(&filter)?
+        .iter()
+        .any(|test| test.binary == "upgrade")
+    {
+        // Without the binaries the upgrade tests fail, and the others still run.
+        match previous::binaries() {
+            Ok(folder) => {
+                command.env(previous::VARIABLE, folder);
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    root::run_tests_as_root(&mut command);
+    nextest::run(command, if options.all { "all" } else { "default" })
+}
+
+fn filter(options: &Options) -> Result<String> {
+    let tests = nextest::list("all()")?;
+    if !options.only.is_empty() {
+        return selection::only(&options.only, &tests);
+    }
+    let list = fs::read_to_string(repository().join(DEFAULT_SCENARIOS))
+        .with_context(|| format!("read {DEFAULT_SCENARIOS}"))?;
+    // `--all` validates the list too, so that it cannot pass where the default set would fail.
+    let default_set = selection::default_set(&list, &tests)?;
+    Ok(if options.all {
+        "all()".to_owned()
+    } else {
+        default_set
+    })
+}
+
+/// Prints the totals. Each step that failed outside nextest counts as one failed test.
+fn report(counts: Result<Counts>, mut errors: Vec<anyhow::Error>) -> ExitCode {
+    let mut counts = counts.unwrap_or_else(|error| {
+        errors.push(error);
+        Counts::default()
+    });
+    for error in errors {
+        eprintln!("xtask: {error:#}");
+        counts.failed += 1;
+    }
+    println!("{} passed, {} failed", counts.passed, counts.failed);
+    if counts.failed == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
+}

@@ -1,0 +1,159 @@
+//! Builds and runs the developer tools: simulation, demo, benchmarks and chaos.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::run::{cargo, repository, run, target_folder};
+use crate::setup::{self, Need};
+use crate::{Simulate, dist, root};
+
+/// The binaries of a release.
+pub const PROGRAMS: &[&str] = &[
+    "clusterd",
+    "clusterd-guard",
+    "clusterctl",
+    "clusterd-backup",
+];
+
+/// Formats, and applies what clippy can repair.
+pub fn fix() -> Result<()> {
+    run(cargo(&["fmt", "--all"]))?;
+    run(cargo(&[
+        "clippy",
+        "--workspace",
+        "--all-targets",
+        "--fix",
+        "--allow-dirty",
+        "--allow-staged",
+    ]))
+}
+
+/// The simulation: one schedule again, or many new ones.
+pub fn simulate(wanted: &Simulate) -> Result<()> {
+    let mut command = cargo(&["test", "--release", "-p", "cluster-core", "--test", "sim"]);
+    command.args(["--", "campaign::campaign", "--exact"]);
+    command.args(["--ignored", "--nocapture"]);
+    command.env("SIM_MODE", &wanted.mode);
+    command.env("SIM_FIRST", wanted.first.to_string());
+    command.env("SIM_SEEDS", wanted.seeds.to_string());
+    if let Some(seed) = wanted.seed {
+        command.env("SIM_SEED", seed.to_string());
+    }
+    if wanted.openraft {
+        command.env("SIM_OPENRAFT", "1");
+    }
+    if let Some(jobs) = wanted.jobs {
+        command.env("SIM_JOBS", jobs.to_string());
+    }
+    if let Some(mutant) = &wanted.mutant {
+        command.env("SIM_MUTANT", mutant);
+    }
+    // The test runs in another folder than whoever asked.
+    for (variable, path) in [("SIM_KEEP", &wanted.keep), ("SIM_CASE", &wanted.case)] {
+        if let Some(path) = path {
+            command.env(variable, std::path::absolute(path)?);
+        }
+    }
+    run(command)
+}
+
+/// Runs the demo from an unoptimized build. Its members use loopback addresses, so it needs only PostgreSQL.
+pub fn demo(kill_primary: bool, backup: bool, preset: &str) -> Result<()> {
+    setup::install(&[Need::Postgres])?;
+    build("demo", "demo")?;
+    let mut command = built_tool("demo", "demo");
+    command.args(["--preset", preset]);
+    command.args(kill_primary.then_some("--kill-primary"));
+    command.args(backup.then_some("--backup"));
+    run(command)
+}
+
+/// What `tool` needs when it runs with `arguments`.
+fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
+    let mut needs = vec![Need::Postgres, Need::Hosts];
+    match tool {
+        "bench-failover" => needs.push(Need::Haproxy),
+        "bench-backup" => needs.push(Need::Pgbackrest),
+        _ => {}
+    }
+    let mut words = arguments
+        .iter()
+        .flat_map(|argument| argument.as_ref().splitn(2, '='))
+        .peekable();
+    while let Some(flag) = words.next() {
+        needs.extend(match (flag, words.peek().copied()) {
+            ("--router", _) => Some(Need::Haproxy),
+            ("--control", Some("patroni")) => Some(Need::RecentPatroni),
+            ("--major", Some(major)) => major.parse().ok().map(Need::Major),
+            ("--menu" | "--fault", Some(name)) if name.ends_with("store") => {
+                Some(Need::ObjectStore)
+            }
+            _ => None,
+        });
+    }
+    needs
+}
+
+fn build(profile: &str, tool: &str) -> Result<()> {
+    let mut build = cargo(&["build", "--profile", profile, "--workspace", "--bin", tool]);
+    for program in PROGRAMS {
+        build.args(["--bin", program]);
+    }
+    run(build)
+}
+
+/// Installs what `tool` needs for `arguments`, and builds it and the product in the release profile.
+pub fn build_release(tool: &str, arguments: &[impl AsRef<str>]) -> Result<()> {
+    setup::install(&needs(tool, arguments))?;
+    build("release", tool)
+}
+
+/// Builds `tool` in the release profile and runs it as root.
+pub fn release_tool(tool: &str, arguments: &[String]) -> Result<()> {
+    build_release(tool, arguments)?;
+    let mut command = built_tool("release", tool);
+    command.args(arguments);
+    run(command)
+}
+
+fn built_tool(profile: &str, tool: &str) -> Command {
+    let path = target_folder().join(profile).join(tool);
+    let mut command = root::command(&path.to_string_lossy());
+    command.current_dir(repository());
+    command
+}
+
+/// Watches an idle cluster of the programs that are installed on hosts: they are built for size, and wake cheaper.
+pub fn bench_idle(seconds: u64, preset: &str) -> Result<()> {
+    let tool = "bench-failover";
+    setup::install(&[Need::Postgres, Need::Hosts])?;
+    build("release", tool)?;
+    let programs = dist::build()?;
+    let wanted = [
+        "--only-idle",
+        "--idle",
+        &seconds.to_string(),
+        "--preset",
+        preset,
+    ];
+    let mut command = built_tool("release", tool);
+    command.args(wanted).env("MATRIARCH_PROGRAMS", programs);
+    run(command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Need, needs};
+
+    #[test]
+    fn chaos_installs_only_what_its_arguments_need() {
+        let extra = |arguments: &[&str]| needs("cluster-jepsen", arguments).split_off(2);
+        assert_eq!(extra(&["--folder", "store", "--control", "plain"]), []);
+        assert_eq!(extra(&["--control=patroni"]), [Need::RecentPatroni]);
+        assert_eq!(
+            extra(&["--major", "18", "--fault=lying-store", "--router"]),
+            [Need::Major(18), Need::ObjectStore, Need::Haproxy]
+        );
+    }
+}
