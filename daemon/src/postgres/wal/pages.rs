@@ -1,0 +1,186 @@
+//! WAL segment files and their pages, as laid out in `xlog_internal.h`.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use cluster_core::model::{Lsn, TimelineId};
+
+use crate::postgres::data_dir::segment_suffix;
+
+/// Sizes of a page header. The first page of a segment has the long one.
+const SHORT_HEADER: usize = 24;
+const LONG_HEADER: usize = 40;
+/// Offsets of its fields.
+const XLP_INFO: usize = 2;
+const XLP_PAGEADDR: usize = 8;
+const XLP_REM_LEN: usize = 16;
+const XLP_SEG_SIZE: usize = 32;
+const XLP_XLOG_BLCKSZ: usize = 36;
+/// Flags in `xlp_info`.
+const FIRST_IS_CONTRECORD: u16 = 1;
+const FIRST_IS_OVERWRITE_CONTRECORD: u16 = 8;
+const ALL_FLAGS: u16 = 0xF;
+
+/// The segment files of one timeline.
+pub(in crate::postgres) struct Segments {
+    pub directory: PathBuf,
+    pub timeline: TimelineId,
+    /// `wal_segment_size`, in bytes.
+    pub size: u64,
+}
+
+impl Segments {
+    /// The file that contains `position`.
+    pub fn path(&self, position: Lsn) -> PathBuf {
+        self.directory.join(self.name(position))
+    }
+
+    fn name(&self, position: Lsn) -> String {
+        let suffix = segment_suffix(position, self.size);
+        format!("{:08X}{suffix}", self.timeline.0)
+    }
+
+    fn error(&self, position: Lsn, error: &io::Error) -> io::Error {
+        let name = self.name(position);
+        io::Error::new(error.kind(), format!("WAL segment {name}: {error}"))
+    }
+
+    /// Fails if the next file after the one of `position` contains WAL. PostgreSQL flushes a
+    /// segment before it writes the next one, so a crash cannot explain an end at `position`.
+    pub(super) fn require_none_written_after(&self, position: Lsn) -> io::Result<()> {
+        let own = self.name(position);
+        let mut later = Vec::new();
+        for entry in fs::read_dir(&self.directory)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if name.len() == own.len() && name.starts_with(&own[..8]) && name > own {
+                later.push(name);
+            }
+        }
+        let Some(next) = later.into_iter().min() else {
+            return Ok(());
+        };
+        let mut header = [0; SHORT_HEADER];
+        File::open(self.directory.join(&next))?.read_exact_at(&mut header, 0)?;
+        if self.name(Lsn(page_address(&header))) != next {
+            return Ok(());
+        }
+        let message = format!("WAL is damaged or missing at {position}, and continues in {next}");
+        Err(io::Error::new(ErrorKind::InvalidData, message))
+    }
+}
+
+/// The rest of a page.
+pub(super) struct Page<'a> {
+    /// Where `data` starts: after the header, if the page was read from its start.
+    pub position: u64,
+    pub data: &'a [u8],
+    /// At the start of a page: how many bytes remain of a record from the previous page.
+    pub continued: usize,
+    /// At the start of a page: crash recovery abandoned the record from the previous page.
+    pub overwrites_continuation: bool,
+}
+
+/// Reads pages in ascending order.
+pub(super) struct Pages<'a> {
+    segments: &'a Segments,
+    magic: [u8; 2],
+    file: File,
+    file_number: u64,
+    buffer: Vec<u8>,
+    buffered: Option<u64>,
+}
+
+impl<'a> Pages<'a> {
+    /// Opens the segment of `position`. `None` if it is preallocated or recycled, and not written.
+    pub fn open(segments: &'a Segments, position: Lsn) -> io::Result<Option<Pages<'a>>> {
+        let named = |error| segments.error(position, &error);
+        let file = File::open(segments.path(position)).map_err(named)?;
+        let mut header = [0; LONG_HEADER];
+        file.read_exact_at(&mut header, 0).map_err(named)?;
+        let file_number = position.0 / segments.size;
+        if page_address(&header) != file_number * segments.size {
+            return Ok(None);
+        }
+        let segment_size = u32::from_ne_bytes(field(&header, XLP_SEG_SIZE));
+        let page_size = u32::from_ne_bytes(field(&header, XLP_XLOG_BLCKSZ));
+        if u64::from(segment_size) != segments.size
+            || !page_size.is_power_of_two()
+            || !(1024..=65536).contains(&page_size)
+        {
+            return Err(named(io::Error::other("invalid segment header")));
+        }
+        Ok(Some(Pages {
+            segments,
+            magic: field(&header, 0),
+            file,
+            file_number,
+            buffer: vec![0; page_size as usize],
+            buffered: None,
+        }))
+    }
+
+    pub fn size(&self) -> u64 {
+        self.buffer.len() as u64
+    }
+
+    pub fn segment_size(&self) -> u64 {
+        self.segments.size
+    }
+
+    /// The page from `position` to its end. `None` if it has not been written.
+    pub fn read(&mut self, position: u64) -> io::Result<Option<Page<'_>>> {
+        let address = position - position % self.size();
+        if self.buffered != Some(address) {
+            match self.load(address) {
+                Ok(()) => self.buffered = Some(address),
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                Err(error) => return Err(self.segments.error(Lsn(address), &error)),
+            }
+        }
+        let page = &self.buffer;
+        if page_address(page) != address {
+            return Ok(None);
+        }
+        let flags = u16::from_ne_bytes(field(page, XLP_INFO));
+        if field(page, 0) != self.magic || flags & !ALL_FLAGS != 0 {
+            let message = format!("invalid WAL page header at {}", Lsn(address));
+            return Err(io::Error::new(ErrorKind::InvalidData, message));
+        }
+        let (offset, flags) = match position - address {
+            0 if address.is_multiple_of(self.segments.size) => (LONG_HEADER, flags),
+            0 => (SHORT_HEADER, flags),
+            offset => (offset as usize, 0),
+        };
+        Ok(Some(Page {
+            position: address + offset as u64,
+            data: &page[offset..],
+            continued: match flags & FIRST_IS_CONTRECORD {
+                0 => 0,
+                _ => u32::from_ne_bytes(field(page, XLP_REM_LEN)) as usize,
+            },
+            overwrites_continuation: flags & FIRST_IS_OVERWRITE_CONTRECORD != 0,
+        }))
+    }
+
+    fn load(&mut self, address: u64) -> io::Result<()> {
+        let size = self.segments.size;
+        if address / size != self.file_number {
+            self.file = File::open(self.segments.path(Lsn(address)))?;
+            self.file_number = address / size;
+        }
+        self.file.read_exact_at(&mut self.buffer, address % size)
+    }
+}
+
+fn page_address(header: &[u8]) -> u64 {
+    u64::from_ne_bytes(field(header, XLP_PAGEADDR))
+}
+
+/// The `N` bytes at `offset`.
+pub(super) fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    let mut field = [0; N];
+    field.copy_from_slice(&bytes[offset..offset + N]);
+    field
+}

@@ -1,0 +1,179 @@
+//! Generated WAL with every kind of boundary and damage. `tests/postgres` compares with recovery.
+
+use std::fs;
+
+use cluster_core::model::{Lsn, TimelineId};
+
+use super::{Segments, end_of_wal};
+
+const PAGE: usize = 1024;
+const SEGMENT: usize = 4 * PAGE;
+const START: Lsn = Lsn(SEGMENT as u64);
+
+/// WAL indexed by LSN. Segment 0 is unused, as in PostgreSQL.
+struct Wal {
+    bytes: Vec<u8>,
+    previous: u64,
+}
+
+impl Wal {
+    fn new() -> Wal {
+        Wal {
+            bytes: vec![0; SEGMENT],
+            previous: 0,
+        }
+    }
+
+    fn page_header(&mut self, flags: u16, remaining: usize) {
+        let address = self.bytes.len();
+        if !address.is_multiple_of(PAGE) {
+            return;
+        }
+        self.bytes.extend(0xD110_u16.to_ne_bytes());
+        self.bytes.extend(flags.to_ne_bytes());
+        self.bytes.extend(1_u32.to_ne_bytes());
+        self.bytes.extend((address as u64).to_ne_bytes());
+        self.bytes.extend((remaining as u32).to_ne_bytes());
+        self.bytes.extend([0; 4]);
+        if address.is_multiple_of(SEGMENT) {
+            self.bytes.extend([7; 8]);
+            self.bytes.extend((SEGMENT as u32).to_ne_bytes());
+            self.bytes.extend((PAGE as u32).to_ne_bytes());
+        }
+    }
+
+    /// Appends a record whose body is not UTF-8, and returns its end.
+    fn record(&mut self, info: u8, body_length: usize) -> Lsn {
+        let body = vec![0xFC; body_length];
+        let mut record = ((24 + body_length) as u32).to_ne_bytes().to_vec();
+        record.extend([0; 4]);
+        record.extend(self.previous.to_ne_bytes());
+        record.extend([info, 0, 0, 0]);
+        record.extend(crc32c::crc32c_append(crc32c::crc32c(&body), &record).to_ne_bytes());
+        record.extend(body);
+        self.page_header(0, 0);
+        self.previous = self.bytes.len() as u64;
+        for (written, byte) in record.iter().enumerate() {
+            self.page_header(1, record.len() - written);
+            self.bytes.push(*byte);
+        }
+        self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
+        Lsn(self.bytes.len() as u64)
+    }
+
+    fn read(&self, from: Lsn, damage: impl FnOnce(&Segments)) -> Result<Option<Lsn>, String> {
+        let directory = tempfile::tempdir().expect("a directory");
+        let segments = Segments {
+            directory: directory.path().to_owned(),
+            timeline: TimelineId(1),
+            size: SEGMENT as u64,
+        };
+        for (number, chunk) in self.bytes.chunks(SEGMENT).enumerate().skip(1) {
+            let mut bytes = chunk.to_vec();
+            bytes.resize(SEGMENT, 0);
+            fs::write(segments.path(segment(number)), bytes).expect("a segment");
+        }
+        damage(&segments);
+        end_of_wal(&segments, from).map_err(|error| error.to_string())
+    }
+
+    fn end(&self, from: Lsn) -> Option<Lsn> {
+        self.read(from, |_| {}).expect("readable WAL")
+    }
+}
+
+fn segment(number: usize) -> Lsn {
+    Lsn((number * SEGMENT) as u64)
+}
+
+#[test]
+fn records_may_cross_pages_and_segments_at_any_offset() {
+    for length in (920..1000).chain(3920..4000) {
+        let mut wal = Wal::new();
+        let first = wal.record(0, length);
+        assert_eq!(wal.end(START), Some(first), "{length}");
+        let second = wal.record(0, 6000);
+        assert_eq!(wal.end(START), Some(second), "{length}");
+        assert_eq!(wal.end(first), Some(second), "{length}");
+        assert_eq!(wal.end(second), Some(second), "{length}");
+    }
+}
+
+#[test]
+fn a_position_inside_the_last_record_is_not_an_end() {
+    let mut wal = Wal::new();
+    wal.record(0, 6000);
+    assert_eq!(wal.end(segment(2)), None);
+    let end = wal.record(0, 10);
+    assert_eq!(wal.end(segment(2)), Some(end));
+}
+
+#[test]
+fn a_torn_or_incomplete_last_record_does_not_count() {
+    let mut wal = Wal::new();
+    let end = wal.record(0, 100);
+    wal.record(0, 6000);
+    wal.bytes[2 * SEGMENT + 100] ^= 1;
+    assert_eq!(wal.end(START), Some(end));
+    wal.bytes.truncate(2 * SEGMENT);
+    assert_eq!(wal.end(START), Some(end));
+}
+
+#[test]
+fn a_stale_record_with_a_valid_checksum_does_not_count() {
+    let mut wal = Wal::new();
+    let end = wal.record(0, 100);
+    wal.previous = 8;
+    wal.record(0, 100);
+    assert_eq!(wal.end(START), Some(end));
+}
+
+#[test]
+fn a_switch_ends_its_segment_and_recycled_segments_are_ignored() {
+    let mut wal = Wal::new();
+    wal.record(0x40, 0);
+    let recycle = |segments: &Segments| {
+        for number in [2, 3] {
+            fs::copy(segments.path(START), segments.path(segment(number))).expect("a copy");
+        }
+    };
+    assert_eq!(wal.read(START, recycle), Ok(Some(segment(2))));
+}
+
+#[test]
+fn wal_continues_after_a_record_abandoned_by_crash_recovery() {
+    let mut wal = Wal::new();
+    wal.record(0, 100);
+    let previous = wal.previous;
+    wal.record(0, 2000);
+    wal.bytes.truncate(SEGMENT + PAGE);
+    wal.previous = previous;
+    wal.page_header(8, 0);
+    let end = wal.record(0xD0, 16);
+    assert_eq!(wal.end(START), Some(end));
+}
+
+#[test]
+fn a_missing_truncated_unreadable_or_corrupt_segment_is_an_error() {
+    let mut wal = Wal::new();
+    for _ in 0..40 {
+        wal.record(0, 300);
+    }
+    let damages: [fn(&std::path::Path) -> std::io::Result<()>; 4] = [
+        |path| fs::remove_file(path),
+        |path| fs::write(path, &fs::read(path)?[..PAGE]),
+        |path| fs::remove_file(path).and_then(|()| fs::create_dir(path)),
+        |path| fs::write(path, [0; SEGMENT]),
+    ];
+    for damage in damages {
+        for number in [1, 2] {
+            let end = wal.read(START, |segments| {
+                damage(&segments.path(segment(number))).expect("damaged");
+            });
+            assert!(end.is_err(), "{end:?}");
+        }
+    }
+    wal.bytes[SEGMENT + 500] ^= 1;
+    let error = wal.read(START, |_| {}).expect_err("a corrupt record");
+    assert!(error.contains("WAL is damaged"), "{error}");
+}
