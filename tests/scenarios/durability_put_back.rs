@@ -29,7 +29,9 @@ fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
     copy(&data, &older)?;
     cluster.members[standby].start()?;
     cluster.wait_settled(1, 1, PATIENCE)?;
-    let mark = cluster.members[standby].state_dir().join("high-water.json");
+    let mark = cluster.members[standby]
+        .state_dir()
+        .join("flush-marks.json");
     let before = std::fs::read_to_string(&mark).unwrap_or_default();
     drill.wait_writing(clock())?;
     wait_until(

@@ -241,6 +241,11 @@ impl World {
                 self.open(node, epoch);
                 None
             }
+            Action::StopForRestart { epoch } => {
+                let next = self.stop_to_lower(node, *epoch, now);
+                self.nodes[node].mind.lowering = None;
+                next
+            }
             Action::StopToLower { epoch } => self.stop_to_lower(node, *epoch, now),
             Action::LowerParameters { start, .. } => self.lower_parameters(node, *start, now),
             Action::MarkUsed { epoch } => {
@@ -364,6 +369,7 @@ impl World {
         let host = &mut self.nodes[node];
         host.guard.armed = None;
         host.mind.is_prepared = false;
+        host.mind.retries.completed(&Action::StartSealed);
         host.postgres.start(ready);
         None
     }
@@ -688,6 +694,7 @@ pub fn name(action: &Action) -> &'static str {
         Action::Open { .. } => "Open",
         Action::Drain { .. } => "Drain",
         Action::Undrain => "Undrain",
+        Action::StopForRestart { .. } => "StopForRestart",
         Action::StopToLower { .. } => "StopToLower",
         Action::LowerParameters { .. } => "LowerParameters",
         Action::MarkUsed { .. } => "MarkUsed",
@@ -725,6 +732,7 @@ pub const NAMES: &[&str] = &[
     "Open",
     "Drain",
     "Undrain",
+    "StopForRestart",
     "StopToLower",
     "LowerParameters",
     "MarkUsed",
@@ -759,7 +767,9 @@ pub fn sentence(action: &Action) -> String {
         Action::Tell(command) => format!("tells {}", command_sentence(command)),
         Action::Open { epoch } => format!("opens to clients in epoch {epoch}"),
         Action::Drain { to, .. } => format!("drains for {to}"),
-        Action::StopToLower { epoch } => format!("stops cleanly in epoch {epoch}"),
+        Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
+            format!("stops cleanly in epoch {epoch}")
+        }
         Action::LowerParameters { .. } => "records lower parameters".to_owned(),
         Action::MarkUsed { epoch } => format!("marks epoch {epoch} used"),
         Action::Fence { why } => format!("kills PostgreSQL: {why}"),

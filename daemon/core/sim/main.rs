@@ -16,6 +16,7 @@ mod checks;
 mod chores;
 mod clocks;
 mod coverage;
+mod deadlines;
 mod faults;
 mod kinds;
 mod leader;

@@ -233,7 +233,10 @@ impl World {
                 .map(|(epoch, _)| epoch),
             needs_rewind: host.mind.needs_rewind,
             rewind_impossible: host.mind.rewind_impossible,
-            high_water: None,
+            high_water: host
+                .durable
+                .incarnation
+                .and_then(|incarnation| host.flush_marks.of(incarnation)),
             no_room: None,
             spent_donor: None,
             spent_source: None,
@@ -261,6 +264,10 @@ impl World {
                 end: standby.proven_end(),
                 is_running: true,
             });
+        } else if let (PostgresStatus::Stopped(_), Some(seal)) =
+            (&look.postgres, &mut host.mind.seal)
+        {
+            seal.is_running = false;
         }
     }
 
@@ -281,7 +288,13 @@ impl World {
             return;
         }
         self.observe_seal(node, &look);
-        let verdict = decide_member(&self.view(node, &look));
+        let mind = &mut self.nodes[node].mind;
+        let (mut retries, mut pause) = (std::mem::take(&mut mind.retries), mind.pause);
+        let view = self.view(node, &look);
+        retries.observe(view.postgres, view.now, String::new);
+        let verdict = retries.review(&view, pause.review(&view, decide_member(&view)));
+        let mind = &mut self.nodes[node].mind;
+        (mind.retries, mind.pause) = (retries, pause);
         let may_rest = member_may_rest(&look.state, Some(verdict.reason.code()));
         self.look_again(node, if may_rest { CALM } else { BRISK });
         self.note_verdict(node, &verdict);
@@ -619,6 +632,7 @@ impl World {
         self.observe_seal(node, &look);
         let mut health = look.health.take().map(|it| *it).unwrap_or_default();
         self.add_health(node, &look.postgres, &mut health);
+        health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
         let aside = self.nodes[node].durable.aside.as_ref();
         health.keeps_aside = aside.and_then(|aside| aside.whole().cloned());
         let host = &self.nodes[node];
@@ -627,7 +641,8 @@ impl World {
             .seal
             .clone()
             .filter(|seal| seal.target == host.durable.min_epoch);
-        let report = Box::new(MemberReport {
+        let failure = host.mind.retries.not_promotable(self.local(node));
+        let mut report = Box::new(MemberReport {
             member: host.name.clone(),
             node: host.id,
             daemon_start: match self.has_backups {
@@ -651,7 +666,7 @@ impl World {
             set_is_empty: look.set.is_empty,
             lease_left_ms: None,
             applied_index: host.raft.applied as u64,
-            not_promotable: Vec::new(),
+            not_promotable: Vec::from_iter(failure.map(str::to_owned)),
             health,
             busy: look.busy,
             hears: Vec::new(),
@@ -664,7 +679,26 @@ impl World {
         if let Some(seal) = &report.seal {
             self.check_seal(node, &seal.clone());
         }
+        // Marks are a second line of defense, and would hide some mutants.
+        if self.mutant == Mutant::None {
+            self.exchange_flush_marks(node, leader, &mut report);
+        }
         self.send(node, leader, Message::Report { from: node, report });
+    }
+
+    fn exchange_flush_marks(&mut self, node: usize, leader: usize, report: &mut MemberReport) {
+        let mut marks = std::mem::take(&mut self.nodes[node].flush_marks);
+        marks.learn(report);
+        if self.answers(leader) && self.network.both_ways(node, leader) {
+            for seen in self.nodes[leader].lead.reports.values() {
+                marks.learn(&seen.report);
+            }
+        }
+        if self.nodes[node].mind.is_current {
+            marks.prune(self.state_of(node));
+        }
+        report.health.flush_marks = marks.clone();
+        self.nodes[node].flush_marks = marks;
     }
 
     /// The daemon dies; what is durable, the guard and PostgreSQL stay.

@@ -115,6 +115,12 @@ pub struct Postgres {
     pub wedged_since: Option<Micros>,
     /// initdb, pg_basebackup or pg_rewind runs.
     pub tool_runs: bool,
+    /// The postmaster exits during startup.
+    pub cannot_start: bool,
+    /// Additional time until recovery is consistent.
+    pub startup_takes: Micros,
+    /// How often it was started.
+    pub starts: u32,
     /// Started by somebody else.
     pub is_foreign: bool,
     /// Who confirms its commits, out of recovery and outside `async`.
@@ -136,6 +142,9 @@ impl Postgres {
             stops_clean: false,
             wedged_since: None,
             tool_runs: false,
+            cannot_start: false,
+            startup_takes: 0,
+            starts: 0,
             is_foreign: false,
             unusable: None,
             commits: None,
@@ -187,7 +196,10 @@ impl Postgres {
 
     /// Starts in recovery. The caller has checked signal, marker and processes.
     pub fn start(&mut self, ready_at: Micros) {
-        self.process = Process::Starting { until: ready_at };
+        self.starts += 1;
+        self.process = Process::Starting {
+            until: ready_at + self.startup_takes,
+        };
         self.dies_at = None;
         self.wedged_since = None;
         self.stops_clean = false;
@@ -206,6 +218,10 @@ impl Postgres {
         }
         let data = self.data.as_mut()?;
         match &mut self.process {
+            Process::Starting { .. } if self.cannot_start => {
+                self.process = Process::None;
+                None
+            }
             Process::Starting { until } if *until <= now => {
                 let replayed = data.redo;
                 self.process = Process::Recovery(Recovery {

@@ -236,7 +236,15 @@ pub const ELSEWHERE: &[(Key, &str)] = &[
     ),
     (
         ("reason", "rolled-back", ""),
-        "no directory is put back to an older state here; a scenario does it to a real one",
+        "no random schedule rolls a disk back; `deadlines.rs` and scenarios do",
+    ),
+    (
+        ("reason", "rewind-needs-consent", ""),
+        "needs an undetected rollback, which loses commits; a scenario has it",
+    ),
+    (
+        ("reason", "degraded", ""),
+        "only reported, never decided on; the rule tests have it",
     ),
     (
         ("accepted", "SetDurability", ""),

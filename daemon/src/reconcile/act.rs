@@ -77,6 +77,14 @@ pub enum Error {
     },
 }
 
+impl Error {
+    /// Whether a tool failed although its source was reachable, so that another method may work.
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self, Error::Postgres { source, .. }
+            if !matches!(source, postgres::Error::SourceUnreachable { .. }))
+    }
+}
+
 pub(super) fn doing(what: &'static str) -> impl FnOnce(postgres::Error) -> Error {
     move |source| Error::Postgres {
         doing: what,
@@ -110,7 +118,9 @@ pub enum Done {
     Drained(RequestId, Lsn),
     /// Clients are back.
     Undrained,
-    /// The primary of this epoch ended cleanly.
+    /// The primary of this epoch was shut down for a planned restart.
+    StoppedForRestart(Epoch),
+    /// The same, and lower values are to be recorded.
     StoppedToLower(Epoch),
     /// Lower values are recorded; the WAL ends here now.
     Lowered(Lsn),
@@ -173,6 +183,8 @@ pub struct Context {
     pub times: LeaseTimes,
     /// The newest flush position seen while PostgreSQL was primary here, and its timeline.
     pub last_flush: Option<(TimelineId, Lsn)>,
+    /// Cloning from other members has failed repeatedly.
+    pub clone_is_exhausted: bool,
     /// Told about the bytes of long work.
     pub progress: watch::Sender<Progress>,
 }
@@ -264,7 +276,13 @@ impl Actor {
                     .map_err(doing("let clients in"))?;
                 Ok(Done::Undrained)
             }
-            Action::StopToLower { epoch } => self.stop_to_lower(epoch).await,
+            Action::StopForRestart { epoch } => self
+                .shut_down()
+                .await
+                .map(|()| Done::StoppedForRestart(epoch)),
+            Action::StopToLower { epoch } => {
+                self.shut_down().await.map(|()| Done::StoppedToLower(epoch))
+            }
             Action::LowerParameters {
                 timeline, start, ..
             } => self.lower_parameters(timeline, start, &context).await,

@@ -1,130 +1,121 @@
-//! How far this standby is known to have come, kept outside PGDATA: a directory that was put back to
-//! an older state under it (a snapshot, a copy) is noticed by what it lacks, and is another life [A14].
-//!
-//! Written every other second and only forwards, so it lags; what it misses is as if it were not there.
+//! Stores the flush marks of all members in the state directory.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cluster_core::model::{Incarnation, Lsn, PostgresStatus};
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use cluster_core::model::flush_marks::FlushMarks;
+use cluster_core::model::{Incarnation, Lsn};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::coalesced::interval;
 
-use super::durable::DurableRecord;
+const FILE: &str = "flush-marks.json";
+/// Format version 1 stored only the member's own mark. It is still read.
+const FILE_V1: &str = "high-water.json";
+/// After a power loss of every member, a rollback by less than this is not detected.
+const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Its name in the state directory.
-const FILE: &str = "high-water.json";
-/// How often it is moved along. A write of a few bytes; an idle cluster moves by one commit a second.
-const EVERY: Duration = Duration::from_secs(2);
-
-/// One life of the data directory and how far that has replayed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Mark {
+#[derive(Deserialize)]
+struct MarkV1 {
     incarnation: Incarnation,
     replayed: Lsn,
 }
 
-/// The mark. Clones are the same.
+/// The marks known to this member. Clones share them.
 #[derive(Clone)]
 pub struct HighWater {
     path: PathBuf,
-    kept: Arc<Mutex<Option<Mark>>>,
+    marks: Arc<Mutex<FlushMarks>>,
 }
 
 impl HighWater {
-    /// Reads what an earlier daemon kept; one that cannot be read is as if there were none.
+    /// Reads the stored marks. An unreadable file is reported, and its marks come back from the
+    /// other members.
     pub fn open(state_dir: &Path) -> HighWater {
         let path = state_dir.join(FILE);
-        let text = fs::read_to_string(&path).unwrap_or_default();
-        let kept = serde_json::from_str(&text).ok();
-        if kept.is_none() && !text.is_empty() {
-            tracing::warn!(path = %path.display(), "is damaged and not used");
+        let mut marks: FlushMarks = read(&path).unwrap_or_default();
+        if let Some(own) = read::<MarkV1>(&state_dir.join(FILE_V1)) {
+            marks.raise(own.incarnation, own.replayed);
         }
         HighWater {
             path,
-            kept: Arc::new(Mutex::new(kept)),
+            marks: Arc::new(Mutex::new(marks)),
         }
     }
 
-    /// How far this life of the data directory is known to have replayed.
+    /// How much WAL an incarnation is known to have flushed.
     pub fn of(&self, incarnation: Option<Incarnation>) -> Option<Lsn> {
-        let kept = *self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.filter(|mark| Some(mark.incarnation) == incarnation)
-            .map(|mark| mark.replayed)
+        self.marks().of(incarnation?)
     }
 
-    /// Moves the mark along while this member is a standby; ends with the runtime.
-    pub async fn keep(self, durable: DurableRecord, mut seen: watch::Receiver<PostgresStatus>) {
-        let mut tick = interval(EVERY);
+    pub(super) fn marks(&self) -> MutexGuard<'_, FlushMarks> {
+        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes the marks whenever they have changed, until the runtime ends.
+    pub(super) async fn persist(self) {
+        let mut tick = interval(WRITE_INTERVAL);
+        let mut stored = FlushMarks::default();
         loop {
             tick.tick().await;
-            let replayed = match &*seen.borrow_and_update() {
-                PostgresStatus::Standby(standby) => standby.replayed,
-                _ => continue,
-            };
-            let Some(incarnation) = durable.get().incarnation else {
+            let (path, marks) = (self.path.clone(), self.marks().clone());
+            if marks == stored {
                 continue;
-            };
-            if self
-                .of(Some(incarnation))
-                .is_none_or(|kept| kept < replayed)
-            {
-                self.write(Mark {
-                    incarnation,
-                    replayed,
-                })
-                .await;
             }
-        }
-    }
-
-    async fn write(&self, mark: Mark) {
-        let path = self.path.clone();
-        let written = tokio::task::spawn_blocking(move || replace(&path, &mark)).await;
-        match written {
-            Ok(Ok(())) => {
-                *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(mark);
+            let writing =
+                tokio::task::spawn_blocking(move || replace(&path, &marks).map(|()| marks));
+            match writing.await.unwrap_or_else(|error| Err(error.into())) {
+                Ok(marks) => stored = marks,
+                // The `state-volume` check reports the cause.
+                Err(error) => tracing::debug!(%error, "could not write the flush marks"),
             }
-            Ok(Err(error)) => tracing::debug!(%error, "the high-water mark was not written"),
-            Err(error) => tracing::debug!(%error, "the high-water mark was not written"),
         }
     }
 }
 
-/// The old mark or the new one; the older one only proves less.
-fn replace(path: &Path, mark: &Mark) -> io::Result<()> {
+fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    match fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+        Ok(value) => Some(value),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "could not read the flush marks");
+            None
+        }
+    }
+}
+
+fn replace(path: &Path, marks: &FlushMarks) -> io::Result<()> {
     let new = path.with_extension("json.new");
     let mut file = File::create(&new)?;
-    file.write_all(&serde_json::to_vec(mark)?)?;
+    file.write_all(&serde_json::to_vec(marks)?)?;
     file.sync_data()?;
-    fs::rename(&new, path)
+    fs::rename(&new, path)?;
+    File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_mark_is_of_one_life_of_the_directory_and_outlives_the_daemon() {
-        let place = std::env::temp_dir().join(format!("high-water-{}", std::process::id()));
-        fs::create_dir_all(&place).expect("a directory");
-        let mark = Mark {
-            incarnation: Incarnation(7),
-            replayed: Lsn(0x500),
-        };
-        HighWater::open(&place).write(mark).await;
-        let again = HighWater::open(&place);
-        assert_eq!(again.of(Some(Incarnation(7))), Some(Lsn(0x500)));
-        assert_eq!(again.of(Some(Incarnation(8))), None);
-        assert_eq!(again.of(None), None);
-        fs::write(place.join(FILE), "{").expect("a write");
-        assert_eq!(HighWater::open(&place).of(Some(Incarnation(7))), None);
-        fs::remove_dir_all(&place).expect("removed");
+    #[test]
+    fn marks_of_both_formats_survive_a_restart() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let directory = directory.path();
+        let own = serde_json::json!({"incarnation": 7, "replayed": Lsn(0x500)});
+        fs::write(directory.join(FILE_V1), own.to_string()).expect("written");
+        let mut marks = FlushMarks::default();
+        marks.raise(Incarnation(8), Lsn(0x900));
+        replace(&directory.join(FILE), &marks).expect("written");
+        let mark = |number| HighWater::open(directory).of(Some(Incarnation(number)));
+        assert_eq!(
+            [7, 8, 9].map(mark),
+            [Some(Lsn(0x500)), Some(Lsn(0x900)), None]
+        );
+        fs::write(directory.join(FILE), "{").expect("written");
+        assert_eq!([7, 8].map(mark), [Some(Lsn(0x500)), None]);
     }
 }

@@ -1,44 +1,42 @@
-//! Lower values of what recovery does not lower: the clean stop before, and the run that records them.
+//! A planned restart of the primary: the clean shutdown, and the run that records lowered parameters.
 //!
 //! Holds no rule; `cluster_core::decide::lowering` says when, and what becomes of it when this daemon dies
 //! in between.
 
 use std::time::Duration;
 
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::model::{Lsn, TimelineId};
 use tokio::time::Instant;
 
 use crate::postgres::StopMode;
 
 use super::act::{Actor, Context, Done, Error, doing};
-use super::handing_over::CHECKPOINT_LIMIT;
 
-/// A second checkpoint follows one that took longer: what was written meanwhile is the stop's to write, and
-/// it has the rest of a lease for that. Judgement.
+/// A second checkpoint follows one that took longer than this, to keep the shutdown checkpoint short.
 const LONG_CHECKPOINT: Duration = Duration::from_secs(1);
-/// A clean stop after a checkpoint. Longer than a lease lasts: that ends it before.
-const STOP_LIMIT: Duration = Duration::from_secs(15);
+/// A checkpoint before the shutdown. Clients are served meanwhile.
+const CHECKPOINT_LIMIT: Duration = Duration::from_secs(240);
+/// The shutdown itself, which waits for the archiver and all WAL senders. Then the server is killed.
+const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 impl Actor {
-    /// As before every planned stop the operator's program and a checkpoint come first, while clients still
-    /// write.
-    pub(super) async fn stop_to_lower(&self, epoch: Epoch) -> Result<Done, Error> {
+    /// Shuts the primary down cleanly. The hook and a checkpoint come first, while clients still write.
+    pub(super) async fn shut_down(&self) -> Result<(), Error> {
         self.callbacks.before_stop().await;
         let begin = Instant::now();
-        self.checkpoint().await?;
+        self.checkpoint().await;
         if begin.elapsed() > LONG_CHECKPOINT {
-            self.checkpoint().await?;
+            self.checkpoint().await;
         }
-        self.postgres
-            .stop(StopMode::Fast, STOP_LIMIT)
-            .await
-            .map_err(doing("stop PostgreSQL"))?;
-        Ok(Done::StoppedToLower(epoch))
+        let stopped = self.postgres.stop(StopMode::Fast, STOP_LIMIT).await;
+        stopped.map_err(doing("stop PostgreSQL"))
     }
 
-    async fn checkpoint(&self) -> Result<(), Error> {
-        let done = self.postgres.checkpoint(CHECKPOINT_LIMIT).await;
-        done.map_err(doing("checkpoint"))
+    /// Only shortens the outage: a server that refuses connections can still be restarted.
+    async fn checkpoint(&self) {
+        if let Err(error) = self.postgres.checkpoint(CHECKPOINT_LIMIT).await {
+            tracing::warn!(%error, "could not run a checkpoint before the shutdown");
+        }
     }
 
     /// What is recorded is what the next start, a standby's, would have.

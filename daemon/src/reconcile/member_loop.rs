@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::change::Command;
+use cluster_core::decide::pause::LEASE_EXPIRED;
 use cluster_core::decide::{Action, MemberVerdict, Reason, decide_member, wants_renewal};
 use cluster_core::model::lease::{LeaseTimes, Moment};
 use cluster_core::model::member::{Addresses, Tags};
@@ -96,7 +98,7 @@ pub struct MemberLoop {
     pub lease: LeaseKeeper,
     /// What the chores found.
     pub findings: Arc<Findings>,
-    /// How far this member is known to have come.
+    /// The flush marks of all members.
     pub high_water: HighWater,
     /// What the rule's keeper has proven.
     pub kept: watch::Receiver<Kept>,
@@ -119,6 +121,7 @@ type Ended = (Action, Result<Done, Error>);
 impl MemberLoop {
     /// Runs until `shutdown`; the guard and PostgreSQL go on without it.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
+        tokio::spawn(self.high_water.clone().persist());
         let mut memory = Memory::default();
         let mut running: Option<Running> = None;
         let (ended, mut endings) = mpsc::channel::<Ended>(4);
@@ -189,6 +192,8 @@ impl MemberLoop {
             .map(|a| a.durable.get())
             .unwrap_or_default();
         memory.learn(&self.who.me, &looked, &durable);
+        let start_error = || self.server_error("PostgreSQL exited during startup");
+        memory.retries.observe(&looked.postgres, now(), start_error);
         let high_water = self.high_water.of(durable.incarnation);
         if memory
             .seal
@@ -203,6 +208,7 @@ impl MemberLoop {
         let health = self.findings.health();
         memory.forget_no_room(health.free_bytes);
         let reports = Arc::clone(&self.merged.borrow());
+        let spent_source = memory.spent_source().cloned();
         let view = MemberView {
             now: now(),
             me: &self.who.me,
@@ -230,7 +236,7 @@ impl MemberLoop {
             high_water,
             no_room: memory.no_room.as_ref().map(|(room, _)| room),
             spent_donor: memory.spent_donor.as_ref(),
-            spent_source: memory.spent_source(),
+            spent_source: spent_source.as_ref(),
             clones_in_place: self.clones_in_place,
             reports: &reports,
         };
@@ -238,6 +244,8 @@ impl MemberLoop {
             .and_then(|epoch| durable.incarnation.map(|incarnation| (epoch, incarnation)));
         self.lease.want(wanted);
         let mut verdict = decide_member(&view);
+        verdict = memory.pause.review(&view, verdict);
+        verdict = memory.retries.review(&view, verdict);
         if *self.leaving.borrow() && starts_something(&verdict.action) {
             verdict = MemberVerdict {
                 action: Action::Idle,
@@ -299,10 +307,20 @@ impl MemberLoop {
             return unhurried(times);
         };
         let is_fence = kills(&verdict.action);
-        if let (Action::Fence { why }, Reason::GiveBack(..) | Reason::CannotWrite(_)) =
-            (&verdict.action, &verdict.reason)
-        {
-            memory.gave_up = Some((state.epoch(), why.clone()));
+        match (&verdict.action, &verdict.reason) {
+            (Action::Fence { why }, Reason::GiveBack(..) | Reason::CannotWrite(_)) => {
+                memory.gave_up = Some((state.epoch(), why.clone()));
+            }
+            (_, Reason::LeaseLost(epoch)) => {
+                memory.gave_up = Some((*epoch, LEASE_EXPIRED.to_owned()));
+            }
+            // The cause stays the same if the lease runs out before the Release is committed.
+            (Action::Tell(command), _) => {
+                if let Command::Release { epoch, why, .. } = &**command {
+                    memory.gave_up = Some((*epoch, why.clone()));
+                }
+            }
+            _ => {}
         }
         if let Reason::LeavesSource(source) = &verdict.reason {
             memory.spent_source = Some((source.clone(), Instant::now()));
@@ -324,6 +342,7 @@ impl MemberLoop {
             state: Arc::clone(state),
             times,
             last_flush: memory.last_flush,
+            clone_is_exhausted: memory.retries.clone_is_exhausted(),
             progress,
         };
         if matches!(verdict.action, Action::LowerParameters { .. }) {
@@ -374,6 +393,7 @@ impl MemberLoop {
             }
             Ok(done) => {
                 memory.failure = None;
+                memory.retries.completed(action);
                 if matches!(action, Action::Reload { .. }) {
                     self.callbacks.reloaded();
                 }
@@ -385,6 +405,7 @@ impl MemberLoop {
                 if memory.failure.as_ref() != Some(&text) {
                     tracing::warn!(?action, error = text, "an action failed");
                 }
+                memory.retries.failed(action, now(), text.clone());
                 memory.failure = Some(text);
                 match action {
                     Action::ReadEndOfWal { .. } => {
@@ -393,7 +414,12 @@ impl MemberLoop {
                     }
                     Action::Tell(_) | Action::Promote { .. } => return Instant::now() + TELL_AGAIN,
                     Action::Clone { from, .. } => memory.spent_donor = Some(from.clone()),
-                    Action::StopToLower { epoch } => memory.stopped_for_restart(*epoch),
+                    Action::Rewind { .. } if error.is_local() => {
+                        memory.rewind_impossible |= memory.retries.rewind_is_exhausted()
+                    }
+                    Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
+                        memory.stopped_for_restart(*epoch)
+                    }
                     // Once: clients wait, and it starts with what it had.
                     Action::LowerParameters { .. } => {
                         memory.lowered(LoweringRun::Failed);

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use cluster_core::decide::MemberVerdict;
 use cluster_core::decide::pace::member_may_rest;
+use cluster_core::decide::pause::PauseGuard;
+use cluster_core::decide::retry::Retries;
 use cluster_core::decide::standby_watch::StandbyWatch;
 use cluster_core::model::confirmation::SyncReport;
 use cluster_core::model::lease::{LeaseTimes, Moment};
@@ -59,6 +61,8 @@ pub(super) struct Memory {
     pub(super) answered_at: Option<Moment>,
     /// The last failure's words, so that a lasting one is logged once.
     pub(super) failure: Option<String>,
+    pub(super) retries: Retries,
+    pub(super) pause: PauseGuard,
     /// The epoch whose Release is on its way to the leader.
     pub(super) releasing: Option<Epoch>,
     /// The epoch that was given back by a fence, and why.
@@ -138,6 +142,9 @@ impl Memory {
             | PostgresStatus::Stopping
             | PostgresStatus::Empty
             | PostgresStatus::Unusable { .. } => {
+                if let Some(seal) = &mut self.seal {
+                    seal.is_running = false;
+                }
                 self.standbys = None;
                 self.prepared = None;
                 self.drained = None;
@@ -223,6 +230,7 @@ impl Memory {
             }
             Done::Drained(request, at) => self.drained = Some((request, at)),
             Done::Undrained => self.drained = None,
+            Done::StoppedForRestart(epoch) => self.stopped_for_restart(epoch),
             Done::StoppedToLower(epoch) => {
                 self.stopped_for_restart(epoch);
                 self.lowering = Some(Lowering {

@@ -29,7 +29,7 @@ pub mod high_water;
 mod lowering;
 pub mod member_loop;
 mod memory;
-mod neighbours;
+pub(crate) mod neighbours;
 pub mod observe;
 pub mod parameters;
 pub mod probes;

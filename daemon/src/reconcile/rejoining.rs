@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_core::change::Command;
 use cluster_core::decide::{Action, WalFrom, given_up};
+use cluster_core::model::address::Address;
 use cluster_core::model::standby_cluster::{self, RemotePrimary};
 use cluster_core::model::view::{Marker, NoRoom};
 use cluster_core::model::{
@@ -40,12 +41,9 @@ impl Actor {
             .get(to)
             .map(|member| member.addresses.postgres.clone())
             .unwrap_or_default();
-        let (host, port) = address
-            .rsplit_once(':')
-            .and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)))
-            .ok_or_else(|| {
-                Error::Unknown(format!("where {to}'s PostgreSQL listens is not known"))
-            })?;
+        let address: Address = address
+            .parse()
+            .map_err(|_| Error::Unknown(format!("the PostgreSQL address of {to} is not known")))?;
         let incarnation = self
             .durable
             .get()
@@ -54,8 +52,8 @@ impl Actor {
             .unwrap_or(Incarnation(0));
         Ok(Upstream {
             member: to.clone(),
-            host,
-            port,
+            host: address.host().to_string(),
+            port: address.port(),
             epoch,
             incarnation,
             slot: Some(self.me.slot_name()),
@@ -332,7 +330,7 @@ impl Actor {
                 }
             };
         }
-        if self.prefers_repository
+        if (self.prefers_repository || context.clone_is_exhausted && repository.is_some())
             && source == Source::Any
             && let Ok(done) = self
                 .copy_beside(of_repository, epoch, request.as_ref(), &context)

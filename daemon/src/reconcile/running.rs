@@ -114,7 +114,7 @@ pub(super) fn word(action: &Action) -> &'static str {
         Action::Open { .. } => "open",
         Action::Drain { .. } => "drain",
         Action::Undrain => "undrain",
-        Action::StopToLower { .. } => "stop",
+        Action::StopForRestart { .. } | Action::StopToLower { .. } => "stop",
         Action::LowerParameters { .. } => "recording lower parameters",
         Action::MarkUsed { .. } => "used",
         Action::Fence { .. } => "fence",

@@ -1,7 +1,11 @@
 //! What a member tells of itself after each look: its report to the leader, the status to its own
 //! interfaces, and what its operator's programs learn of.
 
-use cluster_core::decide::MemberVerdict;
+use cluster_core::change::feature::FEATURE_VERSION;
+use cluster_core::decide::rejoin::REJOIN_CHECK;
+use cluster_core::decide::{MemberVerdict, Reason};
+use cluster_core::model::check::CheckResult;
+use cluster_core::model::flush_marks::FlushMarks;
 use cluster_core::model::lease::LeaseTimes;
 use cluster_core::model::member::{Busy, Health};
 use cluster_core::model::view::{Durable, MemberView};
@@ -20,6 +24,12 @@ use super::running::{RESTARTING, is_long, milliseconds};
 
 /// Free space below this is no place for a primary. Unit: bytes; a few WAL segments.
 const LEAST_FREE: u64 = 64 << 20;
+
+/// A standby that has not streamed for this long is reported. Longer than a failover with preset `lan`.
+const DISCONNECTED_LIMIT_MS: u64 = 5000;
+
+/// A server that has not reached a consistent state after this long is reported.
+const STARTUP_LIMIT_MS: u64 = 20_000;
 
 impl MemberLoop {
     /// Told before anything is decided upon it, and never waited for.
@@ -55,14 +65,19 @@ impl MemberLoop {
         memory.note_verdict(verdict);
         let holder = self.lease.holder();
         let left = holder.valid_until.before(times.stop_soft).since(now());
+        if !self.who.is_witness {
+            self.update_checks(memory, &looked.postgres, &verdict.reason);
+        }
         let mut health = self.findings.health();
+        health.feature_version = Some(FEATURE_VERSION);
+        health.raft_election_ms = Some(milliseconds(self.store.timers().election()));
         health.keeps_aside = durable.aside.as_ref().and_then(|it| it.whole().cloned());
         health.is_leaving = *self.leaving.borrow();
         let mut reasons = not_promotable(memory, &looked.postgres, &health);
         if !applied.state.settings.accept_other_collations {
             reasons.extend(self.sorts_otherwise(&health));
         }
-        let report = MemberReport {
+        let mut report = MemberReport {
             member: self.who.me.clone(),
             node: self.who.node,
             daemon_start: self.who.daemon_start.clone(),
@@ -89,6 +104,7 @@ impl MemberLoop {
             checkpointed: self.findings.checkpointed(),
             verdict: verdict.reason.to_string(),
         };
+        report.health.flush_marks = self.update_flush_marks(&report, applied);
         self.outlets.seen.send_if_modified(|seen| {
             let is_new = *seen != looked.postgres;
             if is_new {
@@ -102,6 +118,56 @@ impl MemberLoop {
             answered_at: memory.answered_at,
         });
         self.outlets.report.send_replace(Some(report));
+    }
+
+    fn update_flush_marks(&self, own: &MemberReport, applied: &AppliedState) -> FlushMarks {
+        let mut marks = self.high_water.marks();
+        marks.learn(own);
+        for seen in self.merged.borrow().values() {
+            marks.learn(&seen.report);
+        }
+        // Just after a start the applied state may not know the current incarnations yet.
+        if *self.is_current.borrow() {
+            marks.prune(&applied.state);
+        }
+        marks.clone()
+    }
+
+    fn update_checks(&self, memory: &Memory, postgres: &PostgresStatus, reason: &Reason) {
+        let me = &self.who.me;
+        let is_slow = matches!(postgres, PostgresStatus::Starting { for_ms, .. } if *for_ms > STARTUP_LIMIT_MS);
+        let remedy = match reason {
+            Reason::RewindNeedsConsent(..) => Some(format!(
+                "Copy the missing rows from {me}, then discard its data with `clusterctl reinit {me}`"
+            )),
+            Reason::NoRoom(_) => Some(format!("Free disk space on {me}")),
+            Reason::Unusable(_) => Some(format!("Repair or replace the data directory of {me}")),
+            Reason::Starting if is_slow => Some(format!(
+                "Wait if its log shows recovery progress; if it waits for WAL, run `clusterctl reinit {me}`"
+            )),
+            _ => None,
+        };
+        let rejoin = remedy.map(|remedy| CheckResult::failed(reason.to_string(), remedy));
+        self.findings.set_check(REJOIN_CHECK, rejoin);
+        self.findings
+            .set_check("last-action", Some(memory.retries.check()));
+        let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
+            if standby.is_out_of_wal
+                && !standby.lives_on_archive
+                && standby.unattached_for_ms > Some(DISCONNECTED_LIMIT_MS));
+        let streaming = is_disconnected.then(|| {
+            CheckResult::failed(
+                self.server_error("the standby cannot stream WAL"),
+                "Check the connection to its upstream server; PostgreSQL keeps retrying",
+            )
+        });
+        self.findings.set_check("streaming", streaming);
+    }
+
+    /// `what`, followed by the last error in the server log.
+    pub(super) fn server_error(&self, what: &str) -> String {
+        let actor = self.actor.as_ref();
+        actor.map_or_else(|| what.to_owned(), |actor| actor.postgres.last_words(what))
     }
 
     fn sorts_otherwise(&self, health: &Health) -> Option<String> {
@@ -146,6 +212,7 @@ fn server(view: &MemberView<'_>) -> Server {
 /// Why this member could not be promoted now [B9].
 fn not_promotable(memory: &Memory, postgres: &PostgresStatus, health: &Health) -> Vec<String> {
     let mut reasons = Vec::new();
+    reasons.extend(memory.retries.not_promotable(now()).map(str::to_owned));
     if memory.was_refused() {
         reasons.push(format!("{REFUSED} a moment ago"));
     }

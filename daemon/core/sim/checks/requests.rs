@@ -1,6 +1,7 @@
 //! Source: hazards 7, S15: a pause stops exactly what it says.
 
 use cluster_core::change::Command;
+use cluster_core::decide::pause::resumable_primary;
 use cluster_core::decide::{RuleVerdict, Verdict};
 use cluster_core::model::request::Step;
 use cluster_core::model::{ClusterState, RequestKind};
@@ -30,7 +31,9 @@ impl World {
         let is_restored = state.restore.as_ref().is_some_and(|it| it.wants_to_turn());
         let is_asked = is_open || was_asked || is_restored;
         let is_move = matches!(**command, Command::Grant(_) | Command::Revoke { .. });
-        if is_move && !is_asked {
+        let resumes = matches!(&**command, Command::Grant(grant)
+            if resumable_primary(state) == Some(&grant.member));
+        if is_move && !is_asked && !resumes {
             self.violated("S15: the primary is moved in a paused cluster, nobody asked for it");
         }
     }

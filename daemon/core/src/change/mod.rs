@@ -5,6 +5,7 @@ mod backup;
 mod bypass;
 mod catalogue;
 pub mod command;
+pub mod feature;
 pub mod invariants;
 mod maintenance;
 mod members;

@@ -5,12 +5,11 @@
 
 use crate::model::ledger::{Position, Relation};
 use crate::model::member::SealReport;
-use crate::model::rule::missing;
 use crate::model::settings::Mode;
 use crate::model::view::ClusterView;
 use crate::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
 
-use super::sync_standbys::REPLICATION_LOST;
+use super::{give_way, rollback};
 
 /// Why a member counts for nothing after a restore of the cluster.
 const ANOTHER_GENERATION: &str = "has data of before the restore, or of one that was undone";
@@ -51,18 +50,12 @@ pub struct Assessment {
 
 /// Judges all members for the epoch after the newest one.
 pub fn assess(view: &ClusterView) -> Assessment {
-    let mut found = Assessment::default();
-    collect_seals(view, view.state.epoch().next(), &mut found);
-    let others = was_lonely(view).then(|| without_lonely(view, &found));
-    let others = others.flatten().map(|others| judge_all(view, others));
-    // Nobody of them may be promoted, or is on the right line: there is only the lonely one.
-    match others.filter(|others| !others.candidates.is_empty()) {
-        Some(others) => others,
-        None => judge_all(view, found),
-    }
+    let all = collect_seals(view, view.state.epoch().next());
+    give_way::without_unfit(view, &all).unwrap_or_else(|| judge_all(view, all))
 }
 
-fn judge_all(view: &ClusterView, mut found: Assessment) -> Assessment {
+/// Ranks the sealed members.
+pub(super) fn judge_all(view: &ClusterView, mut found: Assessment) -> Assessment {
     let ledger = &view.state.ledger;
     let best = found
         .sealed
@@ -89,7 +82,13 @@ fn judge_all(view: &ClusterView, mut found: Assessment) -> Assessment {
         }
     }
     // In `async` nothing is fetched from another member: what only this one has would be lost.
-    let waits = |one: &Candidate| one.is_held && view.state.settings.mode != Mode::Async;
+    // Nor can WAL be fetched from a server that refuses connections.
+    let waits = |one: &Candidate| {
+        let report = view.fresh(&one.seal.member);
+        one.is_held
+            && view.state.settings.mode != Mode::Async
+            && report.is_none_or(|report| !report.health.fails("sql-access"))
+    };
     found.candidates.sort_by(|left, right| {
         waits(left)
             .cmp(&waits(right))
@@ -103,33 +102,9 @@ fn judge_all(view: &ClusterView, mut found: Assessment) -> Assessment {
     found
 }
 
-/// The newest reign ended because its primary alone had lost its standbys.
-pub fn was_lonely(view: &ClusterView) -> bool {
-    let reign = view.state.own_reign();
-    reign.and_then(|reign| reign.ended_because.as_deref()) == Some(REPLICATION_LOST)
-}
-
-/// Whoever was cut off from its standbys is as cut off after another Grant, and they cannot fetch the
-/// little more it has. As long as the others block every live rule, nothing of that was acknowledged:
-/// they are Q, and it is left out.
-fn without_lonely(view: &ClusterView, found: &Assessment) -> Option<Assessment> {
-    let reign = view.state.reign.as_ref()?;
-    let others = found
-        .sealed
-        .iter()
-        .filter(|seal| seal.member != reign.holder);
-    let others: Vec<SealReport> = others.cloned().collect();
-    if others.is_empty() || !missing(view.state, &others).is_empty() {
-        return None;
-    }
-    let mut found = found.clone();
-    found.sealed = others;
-    let why = "it alone had lost its standbys".to_owned();
-    found.refused.push((reign.holder.clone(), why));
-    Some(found)
-}
-
-fn collect_seals(view: &ClusterView, target: Epoch, found: &mut Assessment) {
+/// The seals for `target`, not yet ranked.
+pub(super) fn collect_seals(view: &ClusterView, target: Epoch) -> Assessment {
+    let mut found = Assessment::default();
     for (name, member) in view.state.databases() {
         let Some(report) = view.fresh(name) else {
             found
@@ -143,6 +118,13 @@ fn collect_seals(view: &ClusterView, target: Epoch, found: &mut Assessment) {
                 && report.incarnation == member.incarnation
         });
         if let Some(seal) = seal {
+            if let Some(flushed) = rollback::flushed_beyond(view, seal) {
+                let end = seal.end;
+                let why =
+                    format!("was rolled back: its WAL ends at {end}, but had reached {flushed}");
+                found.refused.push((name.clone(), why));
+                continue;
+            }
             let place = (seal.timeline, seal.end);
             match view.state.counts((name, seal.incarnation), place) {
                 true => found.sealed.push(seal.clone()),
@@ -167,6 +149,7 @@ fn collect_seals(view: &ClusterView, target: Epoch, found: &mut Assessment) {
         };
         found.refused.push((name.clone(), why));
     }
+    found
 }
 
 fn judge(
@@ -246,13 +229,14 @@ pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
 /// The flush position the newest primary last reported, and its timeline.
 fn last_told_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
     let reign = view.state.own_reign()?;
-    let seen = view.reports.get(&reign.holder)?;
-    match &seen.report.postgres {
-        PostgresStatus::Primary(primary) if primary.timeline == reign.timeline => {
-            Some((reign.timeline, primary.flushed))
+    let seen = view.reports.get(&reign.holder);
+    let flushed = match seen.map(|seen| &seen.report.postgres) {
+        Some(PostgresStatus::Primary(primary)) if primary.timeline == reign.timeline => {
+            primary.flushed
         }
-        _ => None,
-    }
+        _ => rollback::flush_mark(view, reign.incarnation)?,
+    };
+    Some((reign.timeline, flushed))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The leader's ordered rule list: the first rule that does not pass decides.
+//! The leader's ordered rule list: the first rule that can act decides.
 
 use crate::change::Command;
 use crate::model::NodeId;
@@ -7,8 +7,8 @@ use crate::model::view::ClusterView;
 
 use super::reason::Reason;
 use super::{
-    backups, bypass, confirming, failover, maintenance, membership, missing, requests, restore,
-    rolling, schedules, snapshots, standby_cluster, sync_standbys, upkeep,
+    backups, bypass, confirming, failover, give_way, health, maintenance, membership, missing,
+    requests, restore, rolling, schedules, snapshots, standby_cluster, sync_standbys, upkeep,
 };
 
 /// What one rule says about the cluster.
@@ -16,7 +16,7 @@ use super::{
 pub enum Verdict {
     /// No opinion; ask the next rule.
     Pass,
-    /// Change nothing now; later rules are not asked.
+    /// This rule cannot act yet. Later rules still may.
     Wait(Reason),
     /// Propose exactly this change.
     Propose(Box<Command>, Reason),
@@ -96,6 +96,10 @@ pub const RULES: &[Rule] = &[
         judge: failover::succession,
     },
     Rule {
+        name: "promotion-stalled",
+        judge: give_way::promotion_stalled,
+    },
+    Rule {
         name: "activation",
         judge: failover::activation,
     },
@@ -149,7 +153,7 @@ pub const RULES: &[Rule] = &[
     },
 ];
 
-/// The verdict of the first rule that had an opinion.
+/// A verdict and the rule that gave it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RuleVerdict {
     /// Which rule.
@@ -172,20 +176,41 @@ impl RuleVerdict {
 }
 
 /// What the leader does next. Call it only on a leader that is ready and confirmed.
+///
+/// A wait never starves later rules. Neither does a change of voters, which repeats for as long as
+/// the new voter is unreachable.
 pub fn decide_cluster(view: &ClusterView) -> RuleVerdict {
-    for rule in RULES {
-        let verdict = (rule.judge)(view);
-        if verdict != Verdict::Pass {
-            return RuleVerdict {
-                rule: rule.name,
-                verdict,
-            };
+    let (mut voters, mut wait) = (None, None);
+    for decided in verdicts(view) {
+        match decided.verdict {
+            Verdict::Propose(..) | Verdict::Elect(..) => return decided,
+            Verdict::Voters(..) => voters = voters.or(Some(decided)),
+            Verdict::Wait(_) | Verdict::Pass => wait = wait.or(Some(decided)),
         }
     }
-    RuleVerdict {
-        rule: "steady",
+    voters.or(wait).unwrap_or(RuleVerdict {
+        rule: STEADY,
         verdict: Verdict::Pass,
-    }
+    })
+}
+
+/// What the leader reports: the most urgent verdict, or else the health of the members.
+pub fn summarize(view: &ClusterView) -> RuleVerdict {
+    verdicts(view).next().unwrap_or_else(|| RuleVerdict {
+        rule: STEADY,
+        verdict: health::degraded(view).map_or(Verdict::Pass, Verdict::Wait),
+    })
+}
+
+/// The rule name when every rule passes.
+const STEADY: &str = "steady";
+
+fn verdicts(view: &ClusterView) -> impl Iterator<Item = RuleVerdict> {
+    let all = RULES.iter().map(move |rule| RuleVerdict {
+        rule: rule.name,
+        verdict: (rule.judge)(view),
+    });
+    all.filter(|decided| decided.verdict != Verdict::Pass)
 }
 
 /// Shorthand of the rules.

@@ -16,13 +16,16 @@ use crate::model::{
     Epoch, MemberName, MemberReport, Phase, PostgresStatus, Rule, RuleId, TimelineId,
 };
 
-use super::candidate::{Assessment, Candidate, assess, known_lag, was_lonely};
+use super::candidate::{Assessment, Candidate, assess, known_lag};
 use super::cluster::{Verdict, propose};
-use super::membership;
 use super::reason::Reason;
 use super::requests;
 use super::restore;
 use super::sync_standbys::sync_standbys;
+use super::{give_way, pause, rollback};
+
+/// Why an epoch is revoked whose holder stopped renewing its lease.
+pub const PRIMARY_SILENT: &str = "primary-silent";
 
 /// So many failovers within ten minutes slow the next one down. Source: hazards G6.
 pub const FLAPPING: usize = 3;
@@ -52,7 +55,7 @@ pub fn primary_lost(view: &ClusterView) -> Verdict {
     propose(
         Command::Revoke {
             epoch: reign.epoch,
-            reason: "primary-silent".to_owned(),
+            reason: PRIMARY_SILENT.to_owned(),
         },
         Reason::PrimarySilent(view.base_age),
     )
@@ -67,13 +70,20 @@ pub fn succession(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     }
     let wanted = wanted_target(view);
-    if view.state.pause.is_some() && wanted.is_none() && !was_ended_by_request(view) {
+    let is_paused = view.state.pause.is_some() && wanted.is_none() && !was_ended_by_request(view);
+    if is_paused && pause::resumable_primary(view.state).is_none() {
         return Verdict::Wait(Reason::Paused);
     }
     if let Some(waiting) = restore::awaited(view) {
         return Verdict::Wait(waiting);
     }
     let mut found = assess(view);
+    if is_paused {
+        found.candidates.retain(|candidate| candidate.was_primary);
+        if found.candidates.is_empty() {
+            return Verdict::Wait(Reason::Paused);
+        }
+    }
     let forced = forced_target(view);
     if let Some(waiting) = must_wait_for_seals(view, &found, forced.as_ref().map(|it| it.to)) {
         return Verdict::Wait(waiting);
@@ -231,6 +241,9 @@ fn must_wait_for_seals(
     if forced.is_some_and(|name| found.sealed.iter().any(|seal| seal.member == *name)) {
         return None;
     }
+    if let Some(silent) = rollback::awaited_reports(view) {
+        return Some(Reason::Sealing(silent));
+    }
     let longest = view.state.settings.seal_patience() * PATIENCE_FOR_THE_WANTED;
     if view.ended_age < longest
         && let Some(fetching) = fetching(view, found)
@@ -248,18 +261,19 @@ fn must_wait_for_seals(
     }
     // The former primary's own end is the most anybody can have of its reign: who has it all, or is
     // it, need not wait for the others.
-    let former_end = found.former_end.filter(|_| !was_lonely(view));
+    let former_end = found
+        .former_end
+        .filter(|_| give_way::holder_is_unfit(view).is_none());
+    let accepts_stopped = !give_way::prefers_running(view);
     let has_it_all = former_end.is_some_and(|end| {
-        found
-            .candidates
-            .iter()
-            .any(|candidate| candidate.position >= end)
-            && wanted_target(view).is_none_or(|wanted| {
-                found
-                    .candidates
-                    .iter()
-                    .any(|candidate| candidate.seal.member == wanted)
-            })
+        found.candidates.iter().any(|candidate| {
+            candidate.position >= end && (candidate.seal.is_running || accepts_stopped)
+        }) && wanted_target(view).is_none_or(|wanted| {
+            found
+                .candidates
+                .iter()
+                .any(|candidate| candidate.seal.member == wanted)
+        })
     });
     if has_it_all && (has_confirmers(view, found) || view.ended_age >= PATIENCE_FOR_CONFIRMERS) {
         return None;
@@ -529,16 +543,6 @@ fn first_rule(view: &ClusterView, epoch: Epoch, chosen: &SealReport, found: &Ass
     }
 }
 
-/// What needs no open primary goes on: a member with an empty disk that is to be replaced may be the very
-/// one whose confirmation is waited for, and the end of what a standby was asked for lets it go on.
-fn meanwhile(view: &ClusterView, reason: Reason) -> Verdict {
-    let others = [requests::members, membership::change];
-    let mut others = others.into_iter().map(|rule| rule(view));
-    others
-        .find(|verdict| !matches!(verdict, Verdict::Pass | Verdict::Wait(_)))
-        .unwrap_or(Verdict::Wait(reason))
-}
-
 /// Promoted: the first rule is satisfied at the fork, clients may come in.
 pub fn activation(view: &ClusterView) -> Verdict {
     let Some(reign) = view.state.granted() else {
@@ -566,7 +570,7 @@ pub fn activation(view: &ClusterView) -> Verdict {
             Reason::RuleSatisfied,
         ),
         Some(rule) => match sync_standbys(view) {
-            Verdict::Pass => meanwhile(view, Reason::WaitingForConfirmation(rule.to_string())),
+            Verdict::Pass => Verdict::Wait(Reason::WaitingForConfirmation(rule.to_string())),
             verdict => verdict,
         },
         None => Verdict::Wait(Reason::WaitingForPromotion(reign.holder.clone())),

@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use crate::change::feature::CLEAN_RESTART;
 use crate::model::postgres::{Primary, Stopped};
 use crate::model::request::Step;
 use crate::model::view::{ClusterView, Lowering, LoweringRun, MemberView};
@@ -30,43 +31,47 @@ use super::rolling::list;
 /// long as the leader waits for a member that an operator named; a Grant takes a moment.
 const GRANT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The primary's part of a restart in place that an operator asked for: a clean stop, when there is
-/// something to be lowered.
+/// How long the leader waits for the checkpoint and clean shutdown of a planned restart. Clients are
+/// served during the checkpoint.
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(600);
+
+/// The primary's part of a planned restart: a clean shutdown, whether or not values are lowered.
 pub fn stop(view: &MemberView, reign: &Reign, primary: &Primary) -> Option<MemberVerdict> {
-    let known = view.health.pending_restart.as_ref()?;
-    let held: Vec<_> = known.what.iter().filter(|it| it.is_held).collect();
-    let is_asked = view
-        .state
-        .open_requests()
-        .into_iter()
-        .any(|request| restarts(request, view.me) && !view.state.granted_since(request.index));
-    let is_wanted = known.of_unix_ms == primary.started_unix_ms
-        && !held.is_empty()
-        && is_asked
-        && view.state.never_promoted(view.me).is_none();
+    let mut open = view.state.open_requests().into_iter();
+    open.find(|request| restarts(request, view.me) && !view.state.granted_since(request.index))?;
+    let pending = view.health.pending_restart.iter();
+    let held: Vec<_> = pending
+        .filter(|pending| pending.of_unix_ms == primary.started_unix_ms)
+        .flat_map(|pending| &pending.what)
+        .filter(|parameter| parameter.is_held)
+        .collect();
     let epoch = reign.epoch;
-    is_wanted.then(|| {
-        act(
-            Action::StopToLower { epoch },
-            Reason::StopToLower(list(&held)),
-        )
-    })
+    if held.is_empty() || view.state.never_promoted(view.me).is_some() {
+        let reason = Reason::OnRequest(RequestKind::RESTART.to_owned());
+        return Some(act(Action::StopForRestart { epoch }, reason));
+    }
+    let reason = Reason::StopToLower(list(&held));
+    Some(act(Action::StopToLower { epoch }, reason))
 }
 
 /// The leader's view of the same: the primary stops by itself for this request.
 pub fn stops(view: &ClusterView, request: &Request) -> bool {
-    let Some(holder) = view.state.granted().map(|reign| &reign.holder) else {
+    let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
         return false;
     };
     // However old its report is: whether it is silent is another rule's question.
-    let holds = view.reports.get(holder).is_some_and(|seen| {
+    let will_stop = view.reports.get(&reign.holder).is_none_or(|seen| {
         let mut pending = seen.report.pending_restart().iter();
-        pending.any(|it| it.is_held) || seen.report.postgres == PostgresStatus::Stopping
+        let lowers =
+            pending.any(|it| it.is_held) || seen.report.postgres == PostgresStatus::Stopping;
+        seen.report.health.feature_version >= Some(CLEAN_RESTART)
+            || lowers && view.state.never_promoted(&reign.holder).is_none()
     });
-    holds
-        && restarts(request, holder)
+    let age = view.request_ages.get(&request.id);
+    will_stop
+        && age.is_none_or(|age| *age < SHUTDOWN_LIMIT)
+        && restarts(request, &reign.holder)
         && !view.state.granted_since(request.index)
-        && view.state.never_promoted(holder).is_none()
 }
 
 fn restarts(request: &Request, primary: &MemberName) -> bool {

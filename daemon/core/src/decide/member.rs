@@ -13,6 +13,7 @@ use crate::model::{
 };
 
 use super::fencing::{cannot_write, held};
+use super::pause::LEASE_EXPIRED;
 use super::reason::Reason;
 use super::{lowering, quarantine, rejoin, restore, seal, standby_cluster};
 
@@ -138,6 +139,11 @@ pub enum Action {
     },
     /// Let clients in again after a hand-over was called off.
     Undrain,
+    /// Checkpoint, then stop cleanly, so that a planned restart needs no crash recovery.
+    StopForRestart {
+        /// The epoch it is primary in.
+        epoch: Epoch,
+    },
     /// Checkpoint, then stop cleanly, so that lower values can be recorded before the next promotion.
     StopToLower {
         /// The epoch it is primary in.
@@ -466,9 +472,13 @@ fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
         PostgresStatus::Stopped(_) | PostgresStatus::Stopping => {
             // Ended by ourselves, it has not crashed.
             let gave_up = view.gave_up.filter(|(given, _)| *given == epoch);
+            let is_clean =
+                matches!(view.postgres, PostgresStatus::Stopped(stopped) if stopped.clean);
             let why = match (gave_up, &view.state.settings.standby_cluster) {
                 (Some(_), Some(_)) => "demote-cluster",
                 (Some((_, why)), None) => why,
+                (None, _) if is_clean => "postgres-stopped",
+                (None, _) if !view.holder.may_serve(epoch, view.now, &view.times) => LEASE_EXPIRED,
                 (None, _) => "postgres-crashed",
             };
             give_back(view, epoch, why)

@@ -18,11 +18,19 @@ pub fn change(view: &ClusterView) -> Verdict {
     if let Some(node) = retired(view) {
         return Verdict::Voters(VoterChange::Remove(node), Reason::Retiring(node));
     }
-    let mut members = view.state.members.iter();
-    let joining = members.find_map(|(name, member)| Some((name, member, member.joining?)));
-    joining.map_or(Verdict::Pass, |(name, member, new)| {
-        let_in(view, name, member, new)
-    })
+    let members = view.state.members.iter();
+    let mut steps: Vec<Verdict> = members
+        .filter_map(|(name, member)| Some(let_in(view, name, member, member.joining?)))
+        .collect();
+    // Joining members take turns, so that an unreachable one does not block the others.
+    let turn = view.leading_for.as_secs() as usize % steps.len().max(1);
+    steps.rotate_left(turn);
+    let next = steps.into_iter().min_by_key(|step| match step {
+        Verdict::Propose(..) => 0,
+        Verdict::Voters(..) | Verdict::Elect(..) => 1,
+        Verdict::Wait(_) | Verdict::Pass => 2,
+    });
+    next.unwrap_or(Verdict::Pass)
 }
 
 /// A node of a member that was removed, or that was replaced before it had caught up.

@@ -17,6 +17,7 @@ pub fn is_news(before: &MemberReport, now: &MemberReport) -> bool {
         || before.busy.is_some() != now.busy.is_some()
         || before.drained != now.drained
         || before.done_request != now.done_request
+        || before.not_promotable != now.not_promotable
         || before.tags != now.tags
         || before.addresses != now.addresses
         || !confirms_alike(before, now)
@@ -87,5 +88,10 @@ pub fn leader_may_rest(state: &ClusterState) -> bool {
 pub fn member_may_rest(state: &ClusterState, verdict: Option<&str>) -> bool {
     let is_open = state.granted().is_some_and(|reign| reign.is_activated);
     let is_calm = verdict.is_some_and(|code| matches!(code, "serving" | "following" | "witness"));
-    (state.system_identifier.is_none() || is_open && is_calm) && state.moving_request().is_none()
+    let is_parked = matches!(
+        verdict,
+        Some("stopped-in-pause" | "backing-off" | "rewind-needs-consent")
+    );
+    (state.system_identifier.is_none() || is_parked || is_open && is_calm)
+        && state.moving_request().is_none()
 }

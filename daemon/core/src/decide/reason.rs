@@ -12,6 +12,10 @@ pub enum Reason {
     // --- the leader ---
     /// Nothing to do.
     AllWell,
+    /// Not all members are healthy.
+    Degraded(Vec<(MemberName, String)>),
+    /// The chosen member was not promoted in time, and another member is ready.
+    PromotionStalled(MemberName),
     /// A member told something Raft did not know.
     MemberChanged(MemberName),
     /// Parameters with which a member could not start are taken out of the settings.
@@ -141,6 +145,12 @@ pub enum Reason {
     Strayed(String),
     /// The data directory was put back to an older state: it ends here, and was there once.
     RolledBack(Lsn, Lsn),
+    /// PostgreSQL stays stopped while the cluster is paused.
+    StoppedInPause,
+    /// The last attempt failed and is retried after a delay.
+    BackingOff(Duration),
+    /// This standby has WAL that the primary sent and later lost.
+    RewindNeedsConsent(MemberName, Lsn),
     /// The first data directory is made here.
     MakeFirstData,
     /// The data found here becomes the cluster's.
@@ -248,6 +258,11 @@ pub enum Reason {
 /// Code and meaning of every reason, in the order of the enum; `docs/rules.md` is made from it.
 pub const ALL: &[(&str, &str)] = &[
     ("all-well", "Nothing to do."),
+    ("degraded", "Not all members are healthy."),
+    (
+        "promotion-stalled",
+        "The chosen member was not promoted in time, and another member is ready.",
+    ),
     (
         "member-changed",
         "A member announced an address, a tag or a new data directory; it is recorded.",
@@ -330,7 +345,7 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     (
         "paused",
-        "The cluster is paused: it makes no decision until `clusterctl resume`. The lease is still enforced.",
+        "The cluster is paused: there is no automatic failover until `clusterctl resume`. The lease is still enforced.",
     ),
     (
         "sealing",
@@ -488,6 +503,18 @@ pub const ALL: &[(&str, &str)] = &[
         "rolled-back",
         "The data directory was put back to an older state under this member. It goes on as another \
          life of the data, and what the old one confirmed counts as lost.",
+    ),
+    (
+        "stopped-in-pause",
+        "PostgreSQL stays stopped while the cluster is paused. `clusterctl restart` or `clusterctl resume` starts it.",
+    ),
+    (
+        "backing-off",
+        "The last attempt failed and is retried after a delay.",
+    ),
+    (
+        "rewind-needs-consent",
+        "This standby has WAL that the primary sent and later lost. It may contain acknowledged commits, so it is not rewound automatically.",
     ),
     ("make-first-data", "The first data directory is made here."),
     ("adopt-data", "The data found here becomes the cluster's."),
@@ -650,6 +677,8 @@ impl Reason {
     pub fn code(&self) -> &'static str {
         match self {
             Reason::AllWell => "all-well",
+            Reason::Degraded(..) => "degraded",
+            Reason::PromotionStalled(..) => "promotion-stalled",
             Reason::MemberChanged(_) => "member-changed",
             Reason::ParametersTakenBack(_) => "parameters-taken-back",
             Reason::LeaseSettled => "lease-settled",
@@ -714,6 +743,9 @@ impl Reason {
             Reason::InterruptedWork(_) => "interrupted-work",
             Reason::Strayed(_) => "strayed",
             Reason::RolledBack(..) => "rolled-back",
+            Reason::StoppedInPause => "stopped-in-pause",
+            Reason::BackingOff(..) => "backing-off",
+            Reason::RewindNeedsConsent(..) => "rewind-needs-consent",
             Reason::MakeFirstData => "make-first-data",
             Reason::AdoptData => "adopt-data",
             Reason::PrimaryWithoutGrant => "primary-without-grant",
@@ -820,9 +852,13 @@ impl Reason {
             Reason::PrimarySilent(age) => format!("for {} ms", age.as_millis()),
             Reason::Flapping(count) => format!("{count} failovers"),
             Reason::RolledBack(end, had) => format!("it ends at {end}, and was at {had}"),
-            Reason::LeaseRunning(left) => format!("{} ms left", left.as_millis()),
+            Reason::PromotionStalled(member) => member.to_string(),
+            Reason::RewindNeedsConsent(member, fork) => format!("{member} lost WAL after {fork}"),
+            Reason::LeaseRunning(left) | Reason::BackingOff(left) => {
+                format!("{} ms left", left.as_millis())
+            }
             Reason::Unresponsive(age) => format!("for {} ms", age.as_millis()),
-            Reason::NoCandidate(refused) => named(refused),
+            Reason::NoCandidate(refused) | Reason::Degraded(refused) => named(refused),
             Reason::WaitingForMember(member, what)
             | Reason::Clone(member, what)
             | Reason::CloneInPlace(member, what) => {
@@ -878,6 +914,7 @@ impl Reason {
             | Reason::LeaseSettled
             | Reason::NobodyToInitialize
             | Reason::Paused
+            | Reason::StoppedInPause
             | Reason::RuleSatisfied
             | Reason::Witness
             | Reason::NotFormed

@@ -13,7 +13,7 @@ use crate::model::{
 
 use super::member::{Action, MemberVerdict, WalFrom, act, idle};
 use super::reason::Reason;
-use super::{archive_only, cascade, restore, room, seal};
+use super::{archive_only, cascade, restore, rollback, room, seal};
 
 /// How long a standby tries to stream before a gap in the primary's WAL is believed: what it replays
 /// from its own files first takes time, and its report and the primary's are of different moments. In a standby cluster it
@@ -23,6 +23,9 @@ pub const GAP_PATIENCE: Duration = Duration::from_secs(10);
 /// How long a standby asks an archive that has nothing new for it before it is cloned: a repository that is away for a
 /// moment must not cost a copy of everything. Judgement.
 pub const ARCHIVE_PATIENCE: Duration = Duration::from_secs(60);
+
+/// The check that fails while a standby cannot rejoin without an operator.
+pub const REJOIN_CHECK: &str = "rejoin";
 
 /// Follows the promoted holder of `reign`.
 pub fn follow(view: &MemberView, reign: &Reign) -> MemberVerdict {
@@ -101,7 +104,7 @@ fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
         RequestKind::Reload { .. } => {
             Some(act(Action::Reload { request: id }, Reason::OnRequest(text)))
         }
-        RequestKind::Reinit { .. } if reign.is_activated => {
+        RequestKind::Reinit { .. } if may_copy(view, reign) => {
             Some(room::clone(view, reign, Some(id), text))
         }
         RequestKind::Restart { .. }
@@ -176,7 +179,7 @@ fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
         // Checked before it was attached; what it replays since then comes from the primary.
         return match relation(view, standby.timeline, standby.replayed, reign) {
             Relation::Diverged { fork } if standby.receiver.is_none() => {
-                act(Action::StopDiverged, Reason::Diverged(fork))
+                diverged(view, reign, (standby.timeline, standby.replayed), fork)
             }
             Relation::OnLine | Relation::Diverged { .. } | Relation::Unknown => {
                 following(view, reign, standby)
@@ -201,8 +204,16 @@ fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
             };
             archive_only::attach(view, reign).unwrap_or_else(stream)
         }
-        Relation::Diverged { fork } => act(Action::StopDiverged, Reason::Diverged(fork)),
+        Relation::Diverged { fork } => diverged(view, reign, (timeline, end), fork),
         Relation::Unknown => clone(view, reign, "its timeline is not the cluster's"),
+    }
+}
+
+/// A diverged standby is stopped to be rewound, unless its WAL proves that a primary was rolled back.
+fn diverged(view: &MemberView, reign: &Reign, end: (TimelineId, Lsn), fork: Lsn) -> MemberVerdict {
+    match rollback::primary_that_lost(&view.state.ledger, end, reign.timeline) {
+        Some(primary) => idle(Reason::RewindNeedsConsent(primary.clone(), fork)),
+        None => act(Action::StopDiverged, Reason::Diverged(fork)),
     }
 }
 

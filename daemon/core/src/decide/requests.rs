@@ -50,11 +50,14 @@ pub fn is_handing_over(view: &ClusterView) -> bool {
 }
 
 fn is_or_was_holder(view: &ClusterView, request: &Request, member: &MemberName) -> bool {
+    // During a pause a stopped primary has no successor, and a restart brings it back.
+    let stopped = view
+        .state
+        .own_reign()
+        .filter(|_| view.state.pause.is_some());
+    let reign = view.state.granted().or(stopped);
     matches!(request.step, Step::Moving { .. })
-        || view
-            .state
-            .granted()
-            .is_some_and(|reign| reign.holder == *member)
+        || reign.is_some_and(|reign| reign.holder == *member)
 }
 
 /// How long ago this leader first saw the request; steps restart with a new leader.
@@ -337,9 +340,7 @@ fn restart_primary(view: &ClusterView, request: &Request, member: &MemberName) -
             Reason::RestartRequested(member.clone()),
         ),
         // It stops by itself and gives its epoch back; revoked, it would be killed.
-        Step::Moving { .. } if !is_overdue(view, request) && lowering::stops(view, request) => {
-            Verdict::Pass
-        }
+        Step::Moving { .. } if lowering::stops(view, request) => Verdict::Pass,
         Step::Moving { to } => moving(view, request, to),
         Step::Rolling { .. } | Step::Ended(_) => Verdict::Pass,
     }

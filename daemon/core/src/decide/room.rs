@@ -18,16 +18,7 @@ pub fn clone(
     request: Option<RequestId>,
     why: String,
 ) -> MemberVerdict {
-    let asked = request.as_ref().and_then(|id| view.state.requests.get(id));
-    let is_primary_asked = asked.is_some_and(|it| {
-        matches!(
-            it.kind,
-            RequestKind::Reinit {
-                from_primary: true,
-                ..
-            }
-        )
-    });
+    let is_primary_asked = is_primary_asked(view, request.as_ref());
     let clone = |from: MemberName, in_place| Action::Clone {
         from,
         epoch: reign.epoch,
@@ -35,7 +26,10 @@ pub fn clone(
         in_place,
     };
     let Some(room) = view.no_room else {
-        let donor = donor(view, reign).filter(|_| !is_primary_asked);
+        let is_tagged = |name: &MemberName, seen: &Seen| {
+            view.state.tags_in_force(name, &seen.report.tags).clonefrom
+        };
+        let donor = donor(view, reign, is_tagged).filter(|_| !is_primary_asked);
         let from = donor.unwrap_or(&reign.holder).clone();
         return act(clone(from.clone(), None), Reason::Clone(from, why));
     };
@@ -49,6 +43,33 @@ pub fn clone(
             Reason::CloneInPlace(from.clone(), space),
         ),
     }
+}
+
+/// After failed clones, replaces the source with any streaming standby. Other verdicts are unchanged.
+pub(super) fn from_standby(view: &MemberView, mut verdict: MemberVerdict) -> MemberVerdict {
+    if let Action::Clone { from, request, .. } = &mut verdict.action
+        && let Reason::Clone(shown, _) = &mut verdict.reason
+        && !is_primary_asked(view, request.as_ref())
+        && let Some(reign) = view.state.followable()
+        && let Some(standby) = donor(view, reign, |_, _| true)
+    {
+        from.clone_from(standby);
+        shown.clone_from(standby);
+    }
+    verdict
+}
+
+fn is_primary_asked(view: &MemberView, request: Option<&RequestId>) -> bool {
+    let request = request.and_then(|id| view.state.requests.get(id));
+    request.is_some_and(|request| {
+        matches!(
+            request.kind,
+            RequestKind::Reinit {
+                from_primary: true,
+                ..
+            }
+        )
+    })
 }
 
 /// Why a copy that is being made for `me` is not wanted any more: its request was taken back, or somebody insists on
@@ -74,14 +95,18 @@ pub fn given_up(state: &ClusterState, me: &MemberName, under_way: &Action) -> Op
     newer.map(|it| format!("{} insists on another one", it.by))
 }
 
-/// A standby with the tag `clonefrom` that streams in this epoch spares the primary the work; it need not
+/// An eligible standby that streams in this epoch spares the primary the work; it need not
 /// have the newest row, as whoever is cloned goes on from there.
-fn donor<'a>(view: &MemberView<'a>, reign: &Reign) -> Option<&'a MemberName> {
+fn donor<'a>(
+    view: &MemberView<'a>,
+    reign: &Reign,
+    is_eligible: impl Fn(&MemberName, &Seen) -> bool,
+) -> Option<&'a MemberName> {
     let fits = |(name, seen): &(&'a MemberName, &Seen)| {
         *name != view.me
             && **name != reign.holder
             && Some(*name) != view.spent_donor
-            && view.state.tags_in_force(name, &seen.report.tags).clonefrom
+            && is_eligible(name, seen)
             && !view.state.maintenance.contains_key(*name)
             && seen.age <= (view.times.renew * 4).max(Duration::from_millis(600))
             && follows(seen, reign)

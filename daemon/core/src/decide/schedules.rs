@@ -83,6 +83,10 @@ fn ready(view: &ClusterView, work: &Work) -> Result<(), NotNow> {
     if view.state.pause.is_some() {
         return Err(NotNow::Yet("the cluster is paused".to_owned()));
     }
+    let is_open = view.state.granted().is_some_and(|reign| reign.is_activated);
+    if !is_open && view.state.settings.standby_cluster.is_none() {
+        return Err(NotNow::Yet("there is no primary".to_owned()));
+    }
     match work {
         Work::Switchover { .. } => Ok(()),
         Work::Restart { member, conditions } => restart(view, member, conditions),

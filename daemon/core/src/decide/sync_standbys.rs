@@ -16,6 +16,7 @@ use crate::model::{MemberName, MemberReport, PostgresStatus, Reign, RequestKind,
 use super::cluster::{Verdict, propose};
 use super::failover::FLAPPING;
 use super::reason::Reason;
+use super::rejoin::REJOIN_CHECK;
 use super::wanted_rule::{Change, GRAY_AFTER, Heard, STOOD_STILL, StandbyFacts, Wanted, wanted};
 
 /// After a Grant standbys have so long to attach before "nobody is left" is believed.
@@ -27,6 +28,9 @@ pub const REPLICATION_LOST: &str = "replication-lost";
 /// A standby whose reports fail to come for so long cannot be reached: well above their interval,
 /// and no longer than a gray standby may stay in the rule. Unit: renewal intervals, and at least.
 const HEARD_WITHIN: (u32, Duration) = (2, Duration::from_secs(1));
+
+/// For how many leases a synchronous standby's daemon may be unreachable: longer than its restart.
+const DAEMON_ABSENCE_LEASES: u32 = 2;
 
 /// What the leader knows of the primary's commits.
 struct Seen<'a> {
@@ -187,6 +191,7 @@ pub(super) fn facts_of(
                 in_maintenance: view.state.maintenance.contains_key(name),
                 is_in_zone_of_primary: primary_zone.is_some() && zones.get(name) == primary_zone,
                 heard: heard(name),
+                cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES,
                 cannot_confirm: report.and_then(|report| cannot_confirm(report, late_for)),
                 is_connected: found.is_some_and(|it| it.is_connected),
                 proven_for: found
@@ -199,6 +204,11 @@ pub(super) fn facts_of(
             (name.clone(), facts)
         })
         .collect()
+}
+
+fn silent_for(view: &ClusterView, name: &MemberName) -> Duration {
+    let seen = view.reports.get(name);
+    seen.map_or(view.leading_for, |seen| seen.age.min(view.leading_for))
 }
 
 /// It leaves the rule before its server is stopped, so that no commit waits for it then.
@@ -228,6 +238,9 @@ fn tries_for(view: &ClusterView, report: &MemberReport) -> Option<Duration> {
 
 /// What a standby's own daemon says against it, that has not confirmed for this long.
 fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<String> {
+    if report.health.fails(REJOIN_CHECK) {
+        return Some("it cannot rejoin without an operator".to_owned());
+    }
     match &report.postgres {
         PostgresStatus::Standby(standby) if standby.has_frozen_receiver => {
             return Some("its WAL receiver stands still".to_owned());

@@ -49,6 +49,9 @@ pub struct StandbyFacts {
     pub is_in_zone_of_primary: bool,
     /// The leader has its fresh report.
     pub heard: Heard,
+    /// Its daemon has been unreachable for long. A failover would wait for its seal in vain, so it
+    /// stays synchronous only while no other standby can replace it.
+    pub cannot_seal: bool,
     /// Its own daemon says that its PostgreSQL cannot confirm, and why.
     pub cannot_confirm: Option<String>,
     /// It has a walsender under its name.
@@ -72,6 +75,11 @@ impl StandbyFacts {
             (false, true) => "is about to be stopped",
             (false, false) => "is tagged nosync",
         }
+    }
+
+    /// Its priority when choosing among standbys that stream.
+    fn rank(&self) -> u32 {
+        if self.cannot_seal { 0 } else { self.priority }
     }
 
     /// It is there, and in time.
@@ -144,14 +152,14 @@ pub fn wanted(
     let judged = judge(current, facts);
     let mut pool: BTreeSet<MemberName> = judged.confirm.union(&judged.kept).cloned().collect();
     // One on its way out is kept only until somebody takes its place.
-    let stays = |name: &&MemberName| facts.get(*name).is_some_and(|it| it.priority > 0);
+    let stays = |name: &&MemberName| facts.get(*name).is_some_and(|it| it.rank() > 0);
     let is_short = (pool.iter().filter(stays).count() as u64) < u64::from(k);
     for (name, it) in facts {
         let is_member =
             current.set.get(name).copied() == it.incarnation && is_member(current, name);
-        let is_proven = it
-            .proven_for
-            .is_some_and(|proven| is_short || !it.has_failed || proven >= PROVEN_FOR);
+        let is_proven = it.proven_for.is_some_and(|proven| {
+            is_short || it.heard == Heard::Yes && (!it.has_failed || proven >= PROVEN_FOR)
+        });
         if !is_member && it.priority > 0 && is_proven && it.late_for.is_none() && it.is_connected {
             pool.insert(name.clone());
         }
@@ -270,10 +278,8 @@ fn choose(
 ) -> BTreeSet<MemberName> {
     let fact = |name: &MemberName| facts.get(name).cloned().unwrap_or_default();
     let has_other_zone = pool.iter().any(|name| !fact(name).is_in_zone_of_primary);
-    let mut by_priority: Vec<(u32, &MemberName)> = pool
-        .iter()
-        .map(|name| (fact(name).priority, name))
-        .collect();
+    let mut by_priority: Vec<(u32, &MemberName)> =
+        pool.iter().map(|name| (fact(name).rank(), name)).collect();
     by_priority.sort_by(|left, right| right.0.cmp(&left.0).then_with(|| left.1.cmp(right.1)));
     let mut chosen = BTreeSet::new();
     let mut near = 0;
@@ -315,6 +321,8 @@ fn change(
         let unwilling = facts.get(name).filter(|it| it.priority == 0);
         let why = leaving.get(name).cloned();
         let why = why.or_else(|| Some(unwilling?.kept_out().to_owned()));
+        let silent = facts.get(name).filter(|facts| facts.cannot_seal);
+        let why = why.or_else(|| silent.map(|_| "its clusterd is unreachable".to_owned()));
         let why = why.unwrap_or_else(|| "others go before by tag or zone".to_owned());
         (name.clone(), why)
     });

@@ -9,6 +9,7 @@ use super::check::CheckResult;
 use super::collations::Collations;
 use super::confirmation::SyncReport;
 use super::epoch::Epoch;
+use super::flush_marks::FlushMarks;
 use super::ids::{Incarnation, MemberName, NodeId, RequestId};
 use super::lsn::Lsn;
 use super::parameters::NEEDED_BY_RECOVERY;
@@ -203,6 +204,25 @@ pub struct Health {
     /// The latest result of each check, by its name, such as `replication-login`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub checks: BTreeMap<String, CheckResult>,
+    /// How much WAL this member knows each data directory to have flushed.
+    #[serde(default, skip_serializing_if = "FlushMarks::is_empty")]
+    pub flush_marks: FlushMarks,
+    /// The feature version of its daemon; absent in the first release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_version: Option<u32>,
+    /// The longest Raft election with the timers this daemon runs with, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raft_election_ms: Option<u64>,
+    /// The server log cannot be searched, so `cancelled_waits` is incomplete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled_waits_unknown: bool,
+}
+
+impl Health {
+    /// Whether the named check ran and found a problem.
+    pub fn fails(&self, check: &str) -> bool {
+        matches!(self.checks.get(check), Some(CheckResult::Failed(_)))
+    }
 }
 
 /// What a running server would have with a new start.

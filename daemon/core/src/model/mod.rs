@@ -14,6 +14,7 @@ pub mod confirmation;
 mod cron_text;
 pub mod delayed;
 pub mod epoch;
+pub mod flush_marks;
 pub mod ids;
 pub mod lease;
 pub mod ledger;

@@ -271,7 +271,7 @@ pub struct MemberView<'a> {
     pub needs_rewind: bool,
     /// The last rewind failed in a way only a clone cures.
     pub rewind_impossible: bool,
-    /// How far this life of the data directory is known to have replayed once; kept outside of it.
+    /// The flush mark of this incarnation, as known to this or any other member.
     pub high_water: Option<super::lsn::Lsn>,
     /// The last clone did not fit, a short while ago.
     pub no_room: Option<&'a NoRoom>,

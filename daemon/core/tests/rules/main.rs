@@ -12,6 +12,7 @@ mod gap;
 mod handovers;
 mod held;
 mod leaving;
+mod liveness;
 mod lowering;
 mod maintenance;
 mod members;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cluster_core::change::Command;
+use cluster_core::change::{Command, feature};
 use cluster_core::model::state::Identity;
 use cluster_core::model::{MemberName, MemberReport, NodeId};
 use tokio::runtime::Handle;
@@ -157,7 +157,22 @@ impl Backend {
         }
     }
 
-    async fn propose_here(&self, command: Command) -> Result<(), RaftProposeError> {
+    /// Proposes a command if this member leads and every member can apply it.
+    pub(super) async fn propose_here(&self, command: Command) -> Result<(), RaftProposeError> {
+        let state = Arc::clone(&self.store.state().state);
+        if let Err(rejected) =
+            feature::check(command.feature_version(), &state, &self.reports.seen())
+        {
+            // Only the leader has the reports of all members.
+            return Err(if self.leads() {
+                RaftProposeError::Rejected(rejected)
+            } else {
+                RaftProposeError::NotLeader {
+                    leader: None,
+                    address: None,
+                }
+            });
+        }
         self.store.propose(command).await.map(|_| ())
     }
 }

@@ -114,9 +114,9 @@ impl ClusterLoop {
         }
         memory.learn(&state, self.store.granter(|granter, _| granter.stamp()));
         self.count_failovers(memory, &state);
-        let verdict = self.judge(memory, &state);
-        self.note(memory, &verdict);
-        if !is_action(&verdict) {
+        let (verdict, summary) = self.judge_and_summarize(memory, &state);
+        self.note(memory, &summary);
+        if !is_action(&verdict, memory) {
             return if leader_may_rest(&state) {
                 self.until_suspect(&state)
             } else {
@@ -218,8 +218,8 @@ impl ClusterLoop {
             Verdict::Pass | Verdict::Wait(_) => BRISK,
             Verdict::Propose(command, reason) => {
                 tracing::info!(rule = verdict.rule, reason = reason.code(), "{reason}");
-                match self.store.propose(*command).await {
-                    Ok(_) => Duration::ZERO,
+                match self.backend.propose_here(*command).await {
+                    Ok(()) => Duration::ZERO,
                     Err(ProposeError::Rejected(why)) => {
                         tracing::warn!(rule = verdict.rule, %why, "the proposal was refused");
                         AFTER_FAILURE
@@ -232,7 +232,7 @@ impl ClusterLoop {
             }
             Verdict::Voters(change, reason) => {
                 self.change_voters(memory, &change, &reason.to_string());
-                CALM
+                BRISK
             }
             Verdict::Elect(member, reason) => {
                 tracing::info!(reason = reason.code(), "{reason}");
@@ -305,9 +305,13 @@ impl ClusterLoop {
     }
 }
 
-fn is_action(verdict: &RuleVerdict) -> bool {
+fn is_action(verdict: &RuleVerdict, memory: &Memory) -> bool {
     match verdict.verdict {
         Verdict::Pass | Verdict::Wait(_) => false,
-        Verdict::Propose(..) | Verdict::Voters(..) | Verdict::Elect(..) => true,
+        Verdict::Voters(..) => memory
+            .replacing
+            .as_ref()
+            .is_none_or(JoinHandle::is_finished),
+        Verdict::Propose(..) | Verdict::Elect(..) => true,
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use cluster_core::decide::cluster::summarize;
 use cluster_core::decide::{RuleVerdict, decide_cluster};
 use cluster_core::model::view::{ClusterView, Seen};
 use cluster_core::model::{ClusterState, MemberName, NodeId};
@@ -17,6 +18,18 @@ impl ClusterLoop {
     pub(super) fn judge(&self, memory: &Memory, state: &Arc<ClusterState>) -> RuleVerdict {
         let reports = self.backend.reports.seen();
         self.view(memory, state, &reports, decide_cluster)
+    }
+
+    /// What to do, and what to report.
+    pub(super) fn judge_and_summarize(
+        &self,
+        memory: &Memory,
+        state: &Arc<ClusterState>,
+    ) -> (RuleVerdict, RuleVerdict) {
+        let reports = self.backend.reports.seen();
+        self.view(memory, state, &reports, |view| {
+            (decide_cluster(view), summarize(view))
+        })
     }
 
     /// Builds one view and hands it to `ask`. Lease facts and state are read in one section.

@@ -1,0 +1,103 @@
+//! The cluster feature version: a command is proposed only once every member can apply it.
+
+use std::collections::BTreeMap;
+
+use crate::model::view::Seen;
+use crate::model::{ClusterState, MemberName};
+
+use super::command::{Command, Rejected};
+
+/// The first release, which does not report a feature version.
+const FIRST: u32 = 1;
+
+/// The feature version of this build. Increase it when `apply` accepts something new, or when the
+/// leader starts to rely on new behavior of other members.
+pub const FEATURE_VERSION: u32 = 2;
+
+/// From this version on, a primary shuts down by itself for a planned restart.
+pub const CLEAN_RESTART: u32 = 2;
+
+impl Command {
+    /// The lowest feature version that applies this command with the same result as this build.
+    pub fn feature_version(&self) -> u32 {
+        match self {
+            Command::Form { .. }
+            | Command::Noop { .. }
+            | Command::Describe { .. }
+            | Command::Initialize { .. }
+            | Command::Initialized { .. }
+            | Command::Grant(..)
+            | Command::FastForward(..)
+            | Command::Revoke { .. }
+            | Command::Release { .. }
+            | Command::Promoted { .. }
+            | Command::Propose { .. }
+            | Command::Activate { .. }
+            | Command::Withdraw { .. }
+            | Command::SetDurability(..)
+            | Command::ChangeSettings { .. }
+            | Command::SetPreset { .. }
+            | Command::SettleLease
+            | Command::Ask { .. }
+            | Command::Step { .. }
+            | Command::End { .. }
+            | Command::Schedule(..)
+            | Command::Unschedule { .. }
+            | Command::BeginScheduled { .. }
+            | Command::DropScheduled { .. }
+            | Command::BeginMaintenance(..)
+            | Command::EndMaintenance { .. }
+            | Command::Pause { .. }
+            | Command::Resume { .. }
+            | Command::AddMember { .. }
+            | Command::RemoveMember { .. }
+            | Command::ReplaceMember { .. }
+            | Command::Replaced { .. }
+            | Command::BeginSnapshot { .. }
+            | Command::DescribeSnapshot { .. }
+            | Command::CompleteSnapshot { .. }
+            | Command::FailSnapshot { .. }
+            | Command::LoseSnapshot { .. }
+            | Command::BeginBackup { .. }
+            | Command::EndBackup { .. }
+            | Command::TellBackups { .. }
+            | Command::TellBypass(..)
+            | Command::TellMissing(..)
+            | Command::LeadStandbys { .. }
+            | Command::BeginOn { .. }
+            | Command::Restored { .. }
+            | Command::BeginRestore { .. }
+            | Command::RestoreCopied { .. }
+            | Command::FailRestore { .. }
+            | Command::TurnGeneration { .. }
+            | Command::ConfirmRestore { .. }
+            | Command::UndoRestore { .. } => FIRST,
+        }
+    }
+}
+
+/// Checks that every member supports feature version `required`.
+///
+/// # Errors
+/// A member runs an older version, or has not reported its version.
+pub fn check(
+    required: u32,
+    state: &ClusterState,
+    reports: &BTreeMap<MemberName, Seen>,
+) -> Result<(), Rejected> {
+    let version = |name: &MemberName| reports.get(name)?.report.health.feature_version;
+    let older: Vec<&str> = state
+        .members
+        .keys()
+        .filter(|name| version(name).unwrap_or(FIRST) < required)
+        .map(MemberName::as_str)
+        .collect();
+    if older.is_empty() {
+        return Ok(());
+    }
+    Err(Rejected::Refused(format!(
+        "this change requires feature version {required} on every member; upgrade or start \
+         clusterd on {}",
+        older.join(", ")
+    )))
+}

@@ -1,0 +1,137 @@
+//! A member that cannot be promoted soon gives way to one that can.
+//!
+//! Leaving a seal out of a Grant is always safe: it is the same as not having received it. If the
+//! other seals block every live rule, WAL that only this member has was never acknowledged.
+
+use std::time::Duration;
+
+use crate::change::Command;
+use crate::model::member::SealReport;
+use crate::model::rule::missing;
+use crate::model::settings::Mode;
+use crate::model::view::ClusterView;
+use crate::model::{MemberReport, PostgresStatus, Reign, RequestKind};
+
+use super::candidate::{Assessment, collect_seals, judge_all};
+use super::cluster::{Verdict, propose};
+use super::reason::Reason;
+use super::sync_standbys::REPLICATION_LOST;
+
+/// Why an epoch is revoked whose holder was not promoted in time.
+pub const PROMOTION_STALLED: &str = "promotion-stalled";
+
+/// The deadline where giving way has a cost: an operator chose the member, `async` mode would lose
+/// commits, or the promotion itself has begun. The default of Patroni's `primary_start_timeout`.
+const LONG_LIMIT: Duration = Duration::from_secs(300);
+
+/// Rule: revokes a Grant whose holder is late, if another member is ready.
+pub fn promotion_stalled(view: &ClusterView) -> Verdict {
+    let Some(reign) = view.state.granted().filter(|reign| reign.fork.is_none()) else {
+        return Verdict::Pass;
+    };
+    let Some(report) = view.fresh(&reign.holder) else {
+        return Verdict::Pass;
+    };
+    let age = view.grant_age.unwrap_or(view.leading_for);
+    if view.state.pause.is_some() || age < deadline(view, reign, report) {
+        return Verdict::Pass;
+    }
+    let all = collect_seals(view, reign.epoch);
+    let others = without(view, &all, |seal| {
+        (seal.member == reign.holder).then_some(NOT_IN_TIME)
+    });
+    let next = others.as_ref().and_then(|others| others.candidates.first());
+    if !next.is_some_and(|next| next.seal.is_running && !next.is_held) {
+        return Verdict::Pass;
+    }
+    propose(
+        Command::Revoke {
+            epoch: reign.epoch,
+            reason: PROMOTION_STALLED.to_owned(),
+        },
+        Reason::PromotionStalled(reign.holder.clone()),
+    )
+}
+
+const NOT_IN_TIME: &str = "was not promoted in time";
+
+fn deadline(view: &ClusterView, reign: &Reign, report: &MemberReport) -> Duration {
+    let is_unused = report.used < reign.epoch;
+    if is_unused && !report.not_promotable.is_empty() {
+        return Duration::ZERO;
+    }
+    let is_recovered =
+        matches!(&report.postgres, PostgresStatus::Standby(standby) if standby.at_end_of_wal);
+    let is_requested = RequestKind::MOVING_VERBS.contains(&reign.reason.as_str())
+        || view.state.moving_request().is_some();
+    if is_unused && !is_recovered && !is_requested && view.state.settings.mode != Mode::Async {
+        view.times.lease / 2
+    } else {
+        LONG_LIMIT
+    }
+}
+
+/// Why the holder of the ended epoch is granted again only as a last resort.
+pub(super) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
+    match view.state.own_reign()?.ended_because.as_deref()? {
+        REPLICATION_LOST => Some("it alone had lost its standbys"),
+        PROMOTION_STALLED => Some(NOT_IN_TIME),
+        _ => None,
+    }
+}
+
+/// Whether a running standby goes before a member that has more WAL but must recover first. A
+/// planned move also keeps the commits that did not wait for a standby, and so does `async` mode.
+pub(super) fn prefers_running(view: &ClusterView) -> bool {
+    let cause = view.state.own_reign();
+    let cause = cause.and_then(|reign| reign.ended_because.as_deref());
+    view.state.settings.mode != Mode::Async
+        && view.state.pause.is_none()
+        && view.state.moving_request().is_none()
+        && cause.is_some_and(|cause| !RequestKind::MOVING_VERBS.contains(&cause))
+}
+
+/// The assessment without members that should give way, if it still has a safe candidate.
+pub(super) fn without_unfit(view: &ClusterView, all: &Assessment) -> Option<Assessment> {
+    let holder = &view.state.own_reign()?.holder;
+    let unfit = |seal: &SealReport| holder_is_unfit(view).filter(|_| seal.member == *holder);
+    let recovering = |seal: &SealReport| {
+        let report = view.fresh(&seal.member);
+        let is_failing = report.is_some_and(|report| !report.not_promotable.is_empty());
+        (!seal.is_running && (is_failing || prefers_running(view)))
+            .then_some("has not finished recovery")
+    };
+    without(view, all, |seal| unfit(seal).or_else(|| recovering(seal)))
+        .or_else(|| without(view, all, unfit))
+}
+
+/// The assessment in which no member is promoted, or asked for WAL, that `skip` gives a reason for.
+fn without(
+    view: &ClusterView,
+    all: &Assessment,
+    skip: impl Fn(&SealReport) -> Option<&'static str>,
+) -> Option<Assessment> {
+    let is_async = view.state.settings.mode == Mode::Async;
+    let position = |seal: &SealReport| view.state.ledger.position(seal.timeline, seal.end);
+    let others = all.sealed.iter().filter(|seal| skip(seal).is_none());
+    let best = others.filter_map(position).max()?;
+    let mut found = all.clone();
+    // A seal that is not ahead of the others still helps to block the live rules.
+    found
+        .sealed
+        .retain(|seal| is_async || position(seal) <= Some(best));
+    if !is_async && !missing(view.state, &found.sealed).is_empty() {
+        return None;
+    }
+    let mut found = judge_all(view, found);
+    found
+        .candidates
+        .retain(|candidate| skip(&candidate.seal).is_none());
+    for seal in &all.sealed {
+        let is_listed = found.refused.iter().any(|(name, _)| *name == seal.member);
+        if let Some(why) = skip(seal).filter(|_| !is_listed) {
+            found.refused.push((seal.member.clone(), why.to_owned()));
+        }
+    }
+    (!found.candidates.is_empty()).then_some(found)
+}

@@ -1,0 +1,94 @@
+//! Waiting rules, the reported health, void seals and the feature version.
+
+use std::time::Duration;
+
+use cluster_core::change::Command;
+use cluster_core::change::feature::{self, FEATURE_VERSION};
+use cluster_core::decide::candidate::assess;
+use cluster_core::decide::cluster::summarize;
+use cluster_core::model::check::CheckResult;
+use cluster_core::model::flush_marks::FlushMarks;
+use cluster_core::model::{Incarnation, Lsn, PostgresStatus, RequestId, RequestKind};
+
+use crate::cluster::{done, name, revoke};
+use crate::decisions::{Look, primary, report};
+
+fn summary(look: &Look) -> &'static str {
+    look.asked(&[], summarize).reason().code()
+}
+
+#[test]
+fn a_request_times_out_while_an_earlier_rule_waits() {
+    let mut look = Look::new();
+    let id = RequestId("r".to_owned());
+    let kind = RequestKind::Reload { member: name("a") };
+    let by = "operator".to_owned();
+    look.ages.insert(id.clone(), Duration::from_secs(60));
+    done(&mut look.state, Command::Ask { id, kind, by });
+    revoke(&mut look.state);
+    look.silent("a");
+    assert_eq!(summary(&look), "sealing");
+    assert_eq!(look.verdict().1, "request-failed");
+}
+
+#[test]
+fn the_leader_does_not_report_all_well_while_a_member_is_failing() {
+    assert_eq!(summary(&Look::new()), "all-well");
+    let faults: [fn(&mut Look); 3] = [
+        |look| _ = look.silent("c"),
+        |look| look.report("c").postgres = PostgresStatus::Empty,
+        |look| {
+            let failed = CheckResult::failed("cause", "remedy");
+            look.report("a")
+                .health
+                .checks
+                .insert("any".to_owned(), failed);
+        },
+    ];
+    for fault in faults {
+        let mut look = Look::new();
+        fault(&mut look);
+        assert_eq!(summary(&look), "degraded");
+    }
+}
+
+#[test]
+fn a_primary_that_has_less_than_it_sent_does_not_count_as_sealed() {
+    let mut look = Look::new();
+    revoke(&mut look.state);
+    look.silent("c").sealed("b", 200);
+    for (end, seals) in [(200, 2), (192, 1)] {
+        look.sealed("a", end);
+        assert_eq!(look.asked(&[], assess).sealed.len(), seals);
+    }
+}
+
+#[test]
+fn a_flush_that_may_end_inside_a_record_is_no_mark() {
+    let mut marks = FlushMarks::default();
+    for flushed in [8000, 8192, 4000] {
+        let mut status = primary(Vec::new());
+        status.flushed = Lsn(flushed);
+        marks.learn(&report("a", 0, PostgresStatus::Primary(status)));
+        assert_eq!(marks.of(Incarnation(1)), Some(Lsn(8000)));
+    }
+}
+
+#[test]
+fn a_new_feature_needs_every_member() {
+    let mut look = Look::new();
+    let check = |look: &Look, version| feature::check(version, &look.state, &look.reports);
+    assert_eq!(check(&look, Command::SettleLease.feature_version()), Ok(()));
+    for member in ["a", "b", "c"] {
+        let refusal = check(&look, FEATURE_VERSION).expect_err("an older member");
+        assert!(
+            refusal
+                .to_string()
+                .contains(&format!("clusterd on {member}"))
+        );
+        look.report(member).health.feature_version = Some(FEATURE_VERSION);
+    }
+    assert_eq!(check(&look, FEATURE_VERSION), Ok(()));
+    look.reports.remove(&name("c"));
+    assert!(check(&look, FEATURE_VERSION).is_err());
+}

@@ -1,0 +1,50 @@
+//! A paused cluster undoes its own stops and leaves the operator's alone.
+
+use anyhow::{Result, ensure};
+use cluster_tests::member::signal;
+use cluster_tests::{Cluster, PATIENCE, Wanted, stays, wait_until};
+use nix::sys::signal::Signal;
+
+use crate::drill::LEASE;
+
+fn is_stopped(cluster: &Cluster, member: usize) -> Result<(), String> {
+    let processes = cluster.members[member].postgres_processes();
+    processes
+        .is_empty()
+        .then_some(())
+        .ok_or(format!("{processes:?}"))
+}
+
+#[test]
+fn a_pause_keeps_stopped_servers_stopped_and_survives_an_expired_lease() -> Result<()> {
+    let mut cluster = Wanted::new("pause-stops").mode("sync").start()?;
+    let primary = cluster.wait_settled(1, 2, PATIENCE)?;
+    let standby = (primary + 1) % 3;
+    cluster.ctl(&["pause", "--yes"])?;
+
+    cluster.isolate(primary)?;
+    wait_until("the lease expires", PATIENCE, || {
+        is_stopped(&cluster, primary)
+    })?;
+    cluster.members[primary].heal()?;
+    ensure!(cluster.wait_settled(1, 2, PATIENCE)? == primary);
+
+    // An immediate shutdown of the standby, and a fast one of the primary.
+    for (member, mode) in [(standby, Signal::SIGQUIT), (primary, Signal::SIGINT)] {
+        signal(cluster.members[member].postmaster_pid()?, mode)?;
+        wait_until("it stops", PATIENCE, || is_stopped(&cluster, member))?;
+    }
+    cluster.members[standby].kill_daemon()?;
+    cluster.members[standby].start()?;
+    stays("both stay stopped", 2 * LEASE, || {
+        is_stopped(&cluster, standby).and(is_stopped(&cluster, primary))
+    })?;
+    ensure!(cluster.primaries().is_empty());
+
+    cluster.ctl(&["restart", &cluster.members[primary].name, "--yes"])?;
+    ensure!(cluster.wait_primary(PATIENCE)? == primary);
+    ensure!(is_stopped(&cluster, standby).is_ok());
+    cluster.ctl(&["resume", "--yes"])?;
+    cluster.wait_healthy(PATIENCE)?;
+    cluster.finish()
+}
