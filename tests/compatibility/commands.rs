@@ -7,7 +7,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::{fixtures, formats};
+use crate::{fixtures, formats, samples};
+
+const RELEASED_FEATURE_VERSION: u32 = 1;
 
 /// A log in which a cluster forms, fails over and handles requests.
 pub fn log() -> Result<Vec<Stamp>> {
@@ -59,6 +61,41 @@ fn commands_are_accepted_and_rejected_as_released() -> Result<()> {
         ensure!(
             now == before,
             "command_outcomes.txt:{number}\nreleased {before}\nnow      {now}"
+        );
+    }
+    Ok(())
+}
+
+/// The field and variant names in a value, together with its other strings.
+fn names(value: Value) -> Vec<String> {
+    match value {
+        Value::Object(fields) => fields
+            .into_iter()
+            .flat_map(|(key, value)| names(value).into_iter().chain([key]))
+            .collect(),
+        Value::Array(items) => items.into_iter().flat_map(names).collect(),
+        Value::String(text) => vec![text],
+        _ => Vec::new(),
+    }
+}
+
+#[test]
+fn every_command_has_a_released_fixture_or_a_newer_feature_version() -> Result<()> {
+    let mut known = fixtures::Names::new();
+    for stamp in released::<Stamp>("command")? {
+        ensure!(
+            stamp.command.feature_version() <= RELEASED_FEATURE_VERSION,
+            "a mixed cluster would refuse {stamp:?}"
+        );
+        known.extend(names(serde_json::to_value(stamp)?));
+    }
+    for stamp in samples::of::<Stamp>()?.values {
+        let mut unknown = names(serde_json::to_value(&stamp)?);
+        unknown.retain(|name| !known.contains(name));
+        ensure!(
+            unknown.is_empty() || stamp.command.feature_version() > RELEASED_FEATURE_VERSION,
+            "{} needs a higher feature version: the previous release does not know {unknown:?}",
+            variant(&stamp)?
         );
     }
     Ok(())

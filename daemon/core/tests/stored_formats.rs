@@ -3,18 +3,14 @@
 //!
 //! `stored/` is frozen: the files of a format are never edited. A new format gets new files.
 
-use std::collections::BTreeSet;
-
 use cluster_core::change::command::{COMMAND_VERSION, Stamp};
 use cluster_core::change::{Command, apply};
 use cluster_core::model::ClusterState;
 
-/// Commands of format 1 as version 0.1.0 wrote them; every kind it had, one story.
+/// Commands of format 1 as version 0.1.0 wrote them; `tests/compatibility` has a fixture for every variant.
 const COMMANDS: &str = include_str!("stored/commands-1.jsonl");
 /// Where that story ended, as 0.1.0 wrote it into a snapshot.
 const STATE: &str = include_str!("stored/state-1.json");
-/// How many kinds of commands 0.1.0 had.
-const KINDS: usize = 21;
 
 fn stored() -> impl Iterator<Item = (&'static str, Stamp)> {
     COMMANDS.lines().map(|line| {
@@ -29,18 +25,6 @@ fn stored_commands_are_read_and_written_as_they_were() {
         let written = serde_json::to_string(&stamp).expect("a command is JSON");
         assert_eq!(written, line);
     }
-}
-
-#[test]
-fn every_kind_of_command_is_among_the_stored_ones() {
-    let kinds: BTreeSet<String> = stored()
-        .map(|(_, stamp)| match serde_json::to_value(stamp.command) {
-            Ok(serde_json::Value::Object(one)) => one.keys().cloned().collect(),
-            Ok(word) => word.to_string(),
-            Err(error) => panic!("{error}"),
-        })
-        .collect();
-    assert_eq!(kinds.len(), KINDS, "{kinds:#?}");
 }
 
 /// A member that replays an old log, and one that loads an old snapshot, agree with one that was
