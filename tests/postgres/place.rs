@@ -127,7 +127,10 @@ impl Drop for Server {
 /// range, which begins above all of these.
 fn free_port() -> Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let first = 12_000 + u16::try_from(std::process::id() % 40)? * 500;
+    // cargo-nextest gives each running test process a distinct slot.
+    let slot = std::env::var("NEXTEST_TEST_GLOBAL_SLOT")
+        .map_or(Ok(std::process::id()), |slot| slot.parse())?;
+    let first = 12_000 + u16::try_from(slot % 40)? * 500;
     for _ in 0..500 {
         let port = first + NEXT.fetch_add(1, Ordering::Relaxed) % 500;
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster_core::model::RuleId;
 use tokio::time::{Instant, sleep};
 
-use super::sql::Session;
+use super::session::{Session, Text};
 use super::{Error, Postgres, sql};
 
 /// How often the canary is looked at.
@@ -61,7 +61,7 @@ impl Postgres {
 
     /// What the server was given, as a new session inherits it from the postmaster.
     pub async fn rule_given(&self) -> Result<Given, Error> {
-        let session = self.connect().await?;
+        let session = self.new_or_kept_session().await?;
         let limit = self.limits().observe;
         let row = session.query_one(limit, sql::RULE_GIVEN, &[]).await?;
         let text: Option<String> = row.get("rule");
@@ -114,7 +114,7 @@ impl Postgres {
                 true => &mut found.momentary,
                 false => &mut found.lasting,
             };
-            kind.push(row.get("line"));
+            kind.push(row.get::<_, Text>("line").0);
         }
         Ok(found)
     }

@@ -2,8 +2,12 @@
 
 use cluster_core::model::postgres::Follows;
 use cluster_core::model::{Epoch, MemberName, standby_cluster};
+pub use postgres_protocol::escape::{
+    escape_identifier as quote_identifier, escape_literal as quote_literal,
+};
 
 use super::options::{PostgresOptions, Upstream};
+use super::session::USER_OPTIONS;
 
 /// Makes the upstream drop a dead standby within seconds. Other consumers keep the server's value.
 const STREAMING_OPTIONS: &str = "-c wal_sender_timeout=5s";
@@ -16,20 +20,6 @@ pub fn quote_value(value: &str) -> String {
 /// Quotes a value of a configuration file (PostgreSQL doubles quotes and reads backslashes).
 pub fn quote_setting(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
-}
-
-/// Quotes an SQL identifier.
-pub fn quote_identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// Quotes an SQL literal.
-pub fn quote_literal(text: &str) -> String {
-    if text.contains('\\') {
-        format!(" E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
-    } else {
-        format!("'{}'", text.replace('\'', "''"))
-    }
 }
 
 /// What every connection to another member has in common: where, encryption, how long to wait.
@@ -123,9 +113,9 @@ pub fn asking(options: &PostgresOptions, upstream: &Upstream) -> String {
 }
 
 /// The connection string of pg_rewind.
-pub fn rewind(options: &PostgresOptions, upstream: &Upstream) -> String {
-    let mut pairs = base(options, upstream, &options.rewind.name, "");
-    pairs.push(("dbname", "postgres".to_owned()));
+pub fn rewind(options: &PostgresOptions, upstream: &Upstream, database: &str) -> String {
+    let mut pairs = base(options, upstream, &options.rewind.name, USER_OPTIONS);
+    pairs.push(("dbname", database.to_owned()));
     pairs.push(("application_name", format!("rewind~{}", options.member)));
     join(&pairs)
 }
@@ -240,7 +230,7 @@ mod tests {
         for text in [
             streaming(&options, &upstream()),
             basebackup(&options, &upstream()),
-            rewind(&options, &upstream()),
+            rewind(&options, &upstream(), "postgres"),
         ] {
             assert!(!text.contains("ss'") && !text.contains("p:a"), "{text}");
         }

@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use clusterd_guard::mutants::{self, Mutant};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::options::ConfigInputs;
@@ -18,18 +17,8 @@ use super::{Error, Postgres, processes, sql};
 /// How often a wait looks again.
 const STEP: Duration = Duration::from_millis(4);
 
-/// A startup process in an apply delay sleeps for all of it: it is told again this often.
-const TELL_AGAIN: Duration = Duration::from_millis(50);
-
-/// What a startup process does at one moment.
-struct Startup {
-    /// It sits in the wait that means "nothing more, I look again soon".
-    retries: bool,
-    /// It waits for the time of the next commit to come.
-    is_delayed: bool,
-    /// It is held back: it does not ask for WAL until it goes on.
-    is_held: bool,
-}
+/// A startup process that has not ended the receiver within this time is blocked or has a backlog.
+const RECEIVER_GRACE: Duration = Duration::from_millis(50);
 
 impl Postgres {
     /// Stops following: clears conninfo and restore_command, and waits until no walreceiver process
@@ -51,14 +40,13 @@ impl Postgres {
             return Ok(()); // a stopped server is detached by its files
         };
         let before = processes::startup_turns(pid);
-        // A session of ours shows a new configuration before the startup process was even signalled: the postmaster
-        // goes through its children one by one, and may have to wait for a processor in between.
-        if let Some((startup, _)) = before {
-            let _ = kill(Pid::from_raw(startup), Signal::SIGHUP);
-        }
         let begin = Instant::now();
-        let mut told_at = begin;
+        let mut has_sql = true;
         loop {
+            // The postmaster may not have signalled it yet, and a blocked one wakes only for signals.
+            if let Some((startup, _)) = processes::startup_turns(pid) {
+                processes::signal(startup, Signal::SIGHUP);
+            }
             // Once the startup process is in its retry wait after the reload, the next thing it
             // does is to read the new configuration; it cannot ask for a receiver before that.
             // Where it waits for something else (apply delay, conflict), two sleeps prove the same.
@@ -66,19 +54,22 @@ impl Postgres {
                 (Some((was, before)), Some((is, now))) => was != is || now >= before + 2,
                 _ => false,
             };
-            let startup = self.startup().await.ok();
-            let asks_nobody = turned || startup.as_ref().is_some_and(|it| it.retries);
+            let mut asks_nobody = turned;
+            if !turned && has_sql {
+                let retries = self.startup_retries().await;
+                has_sql = !retries.as_ref().is_err_and(Error::is_refusal);
+                asks_nobody = retries.unwrap_or(false);
+            }
             match processes::receiver(pid) {
-                None if asks_nobody => return Ok(()),
-                Some(receiver) if turned && startup.as_ref().is_some_and(|it| it.is_held) => {
-                    end_receiver(receiver);
+                None if asks_nobody => {
+                    self.note_upstream_loaded(pid);
+                    return Ok(());
+                }
+                // The startup process reads the new configuration before it starts another one.
+                Some(receiver) if turned && begin.elapsed() > RECEIVER_GRACE => {
+                    processes::signal(receiver, Signal::SIGTERM);
                 }
                 None | Some(_) => {}
-            }
-            if startup.is_some_and(|it| it.is_delayed) && !turned && told_at.elapsed() >= TELL_AGAIN
-            {
-                self.supervisor().reload().await?;
-                told_at = Instant::now();
             }
             if begin.elapsed() > limit {
                 return Err(Error::TimedOut {
@@ -103,40 +94,13 @@ impl Postgres {
         Ok(())
     }
 
-    async fn startup(&self) -> Result<Startup, Error> {
+    /// Whether the startup process has run out of WAL and waits to try again.
+    async fn startup_retries(&self) -> Result<bool, Error> {
         let session = self.session().await?;
         let row = session
             .query_one(self.limits().observe, sql::STARTUP_WAIT, &[])
             .await?;
         let wait: Option<String> = row.get("startup_wait");
-        let paused: bool = row.get("paused");
-        Ok(Startup {
-            retries: wait
-                .as_deref()
-                .is_some_and(|event| self.major().retry_wait_events().contains(&event)),
-            is_delayed: wait.as_deref() == Some(APPLY_DELAY),
-            is_held: paused || wait.as_deref().is_some_and(is_held_by),
-        })
+        Ok(wait.is_some_and(|event| self.major().retry_wait_events().contains(&event.as_str())))
     }
-}
-
-/// The wait event of an apply delay. Source: 13 to 18, documented under Timeout.
-const APPLY_DELAY: &str = "RecoveryApplyDelay";
-
-/// Whether a wait event of the startup process means that it has WAL and does not replay it.
-pub(super) fn is_held_by(wait_event: &str) -> bool {
-    wait_event == APPLY_DELAY
-        || wait_event == "RecoveryPause"
-        || wait_event.starts_with("RecoveryConflict")
-}
-
-/// Nothing starts another one: the startup process knows the new configuration already. It flushes
-/// what it has written before it ends.
-fn end_receiver(receiver: i32) {
-    tracing::info!(
-        receiver,
-        "replay is held back: its WAL receiver is ended by us"
-    );
-    // One that has ended by itself meanwhile is as good.
-    let _ = kill(Pid::from_raw(receiver), Signal::SIGTERM);
 }

@@ -172,6 +172,19 @@ pub fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
+/// Like [`read`], for text in an unknown encoding. Invalid bytes are replaced: never write it back.
+pub fn read_lossy(path: &Path) -> Result<Option<String>, Error> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(Error::File {
+            verb: "read",
+            path: path.to_owned(),
+            source,
+        }),
+    }
+}
+
 fn remove_if_there(path: &Path) -> io::Result<bool> {
     match fs::remove_file(path) {
         Ok(()) => Ok(true),

@@ -88,6 +88,9 @@ pub enum Error {
         /// The limit.
         limit: Duration,
     },
+    /// A new session is stuck behind a lock.
+    #[error("new sessions are waiting for a lock on a system catalog or database")]
+    LoginBlocked,
     /// A statement returned nothing where one row was certain.
     #[error("a statement returned no row")]
     NoRow,
@@ -232,18 +235,6 @@ impl Error {
                 .as_db_error()
                 .map_or_else(|| source.to_string(), |error| error.message().to_owned()),
             other => other.to_string(),
-        }
-    }
-
-    /// Whether the server answered with SQLSTATE 57P03, and what it said.
-    pub(super) fn cannot_connect_now(&self) -> Option<String> {
-        match self {
-            Error::Sql { source } => {
-                let error = source.as_db_error()?;
-                (error.code() == &tokio_postgres::error::SqlState::CANNOT_CONNECT_NOW)
-                    .then(|| error.message().to_owned())
-            }
-            _ => None,
         }
     }
 }

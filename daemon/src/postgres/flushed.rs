@@ -1,8 +1,8 @@
 //! How far this server's WAL is on disk, asked again and again over a session of its own: the kept one belongs to the
 //! member's loop, which nothing may hold up.
 
-use super::sql::{self, Session};
-use super::{Error, Postgres};
+use super::session::Session;
+use super::{Error, Postgres, sql};
 
 /// Where the WAL that is flushed ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +34,8 @@ impl FlushWatch {
     /// It does not answer; asked again it is connected to anew.
     pub async fn look(&mut self) -> Result<Option<Flushed>, Error> {
         let session = match self.session.take() {
-            Some(session) => session,
-            None => self.postgres.connect().await?,
+            Some(session) if !self.postgres.should_move(&session) => session,
+            Some(_) | None => self.postgres.connect().await?,
         };
         let limit = self.postgres.limits().observe;
         let rows = session.query(limit, sql::FLUSHED, &[]).await?;

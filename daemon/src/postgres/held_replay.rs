@@ -5,12 +5,22 @@
 
 use cluster_core::model::timeline::parse_history;
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
+use tokio_postgres::Row;
 
 use super::data_dir::is_placeholder;
+use super::options::Gate;
 use super::{Error, Postgres, sql};
 
 /// The parameter that makes a standby replay late.
 pub(super) const APPLY_DELAY: &str = "recovery_min_apply_delay";
+
+/// Whether the startup process waits for a session, going by the columns `startup_wait` and
+/// `startup_wait_type`. Source: the manual's tables of wait events.
+pub(super) fn is_in_conflict(row: &Row) -> bool {
+    let event: Option<&str> = row.get("startup_wait");
+    matches!(row.get("startup_wait_type"), Some("Lock" | "BufferPin"))
+        || event.is_some_and(|event| event.starts_with("RecoveryConflict"))
+}
 
 impl Postgres {
     /// The end of the last whole record that a sealed, running standby has, and its timeline.
@@ -33,6 +43,17 @@ impl Postgres {
         let own = self
             .timeline_on_disk(replayed, segment)
             .unwrap_or(standby.timeline);
+        self.end_of_wal_after(own, replayed, standby.received).await
+    }
+
+    /// Where recovery would end if it continued from the record boundary `replayed` on timeline `own`.
+    pub(super) async fn end_of_wal_after(
+        &self,
+        own: TimelineId,
+        replayed: Lsn,
+        received: Option<Lsn>,
+    ) -> Result<(TimelineId, Lsn), Error> {
+        let segment = self.control_data().await?.wal_segment_bytes;
         for (timeline, fork) in self.later_timelines(own, replayed)?.into_iter().rev() {
             // A history may have come without any WAL.
             if self.has_segment(timeline, fork, segment)
@@ -43,7 +64,7 @@ impl Postgres {
         }
         // Most of it need not be read: what was received is there without a gap, and in front of its
         // end there is nearly always a whole record.
-        let received = standby.received.unwrap_or(Lsn::ZERO);
+        let received = received.unwrap_or(Lsn::ZERO);
         let near = Lsn(received.0.saturating_sub(1) / segment * segment);
         if near > replayed
             && let Some(end) = self.last_record(near, own, segment).await?
@@ -97,7 +118,7 @@ impl Postgres {
         Ok(runs_with.into_iter().any(has_less))
     }
 
-    /// Nothing holds replay back any more: no pause, and no delay until the configuration is made anew.
+    /// Nothing holds replay back any more: no pause, no conflicting session, and no delay until the configuration is made anew.
     ///
     /// # Errors
     /// The server did not take it.
@@ -108,9 +129,31 @@ impl Postgres {
         }
         self.edit_config(|inputs| inputs.replays_at_once = true)
             .await?;
+        match self.resume_replay().await {
+            Err(error) if error.is_refusal() => {
+                // Without SQL the blockers cannot be identified. This also frees a connection slot.
+                self.edit_config(|inputs| inputs.gate = Gate::Closed)
+                    .await?;
+                self.terminate_clients(usize::MAX).await.map(drop)
+            }
+            resumed => resumed,
+        }
+    }
+
+    async fn resume_replay(&self) -> Result<(), Error> {
         let session = self.session().await?;
-        session
-            .batch(self.limits().statement, sql::RESUME_REPLAY)
-            .await
+        let limit = self.limits().statement;
+        session.batch(limit, sql::RESUME_REPLAY).await?;
+        if is_in_conflict(&session.query_one(limit, sql::STARTUP_WAIT, &[]).await?) {
+            let sessions: i64 = session
+                .query_one(limit, sql::END_TRANSACTIONS, &[])
+                .await?
+                .get(0);
+            tracing::warn!(
+                sessions,
+                "terminated open transactions because replay is blocked"
+            );
+        }
+        Ok(())
     }
 }

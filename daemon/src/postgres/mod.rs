@@ -10,6 +10,8 @@
 //! | `detach`, `held_replay` | stop receiving; a standby that does not replay what it has |
 //! | `promote` | leave recovery onto exactly one timeline |
 //! | `status` | look: SQL when up, control file when down |
+//! | `refusal`, `processes` | classify SQL errors; observe a server that refuses SQL |
+//! | `session`, `databases`, `logins` | the daemon's sessions and their database; logins to other members |
 //! | `initdb`, `roles` | make a first database and its roles |
 //! | `basebackup`, `clone_in_place`, `swap`, `rewind` | become a copy of, or rejoin, another member |
 //! | `old_server`, `old_facts`, `old_standby`, `old_pace`, `import` | a server that somebody else runs here, and what is taken over of it |
@@ -31,6 +33,7 @@ mod confirmations;
 mod conninfo;
 mod control_data;
 mod data_dir;
+mod databases;
 mod detach;
 mod durable_file;
 mod end_of_wal;
@@ -44,6 +47,7 @@ mod import;
 mod initdb;
 mod line;
 pub mod logging;
+mod logins;
 mod lowering;
 mod old_facts;
 mod old_pace;
@@ -57,10 +61,13 @@ mod probe;
 mod processes;
 mod promote;
 mod rebuilt;
+mod refusal;
+mod reload;
 mod rewind;
 mod rewound;
 mod roles;
 mod server;
+mod session;
 mod slots;
 mod sql;
 mod status;
@@ -104,7 +111,7 @@ pub use supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolEx
 pub use version::Major;
 
 use durable_file::Owner;
-use sql::Session;
+use session::Session;
 use status::Observer;
 
 /// This member's server. Cheap to clone; all clones are the same server.
@@ -121,12 +128,21 @@ struct Inner {
     supervisor: Arc<dyn Supervisor>,
     inputs: Mutex<ConfigInputs>,
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
+    databases: Mutex<databases::Databases>,
     observer: tokio::sync::Mutex<Observer>,
+    /// Why the latest observation was made without SQL.
+    sql_refusal: Mutex<Option<String>>,
+    /// The postmaster that is known to use the configured upstream, and since when.
+    upstream_loaded: Mutex<Option<(i32, tokio::time::Instant)>>,
+    /// The latest reload was done without SQL, so its hba lines were not validated.
+    is_reload_unverified: std::sync::atomic::AtomicBool,
     /// The control file as last read, and which writing of it that was.
     control: Mutex<Option<(data_dir::Written, ControlData)>>,
     /// One change at a time: a start must not meet a rewind.
     change: tokio::sync::Mutex<()>,
     swaps: std::sync::atomic::AtomicU64,
+    /// One change of roles at a time: PostgreSQL rejects concurrent updates of a catalog row.
+    roles: tokio::sync::Mutex<()>,
     /// One comparison of slots at a time.
     slots: tokio::sync::Mutex<()>,
     /// The postmaster that was told to stop.
@@ -164,9 +180,14 @@ impl Postgres {
             inputs: Mutex::default(),
             session: tokio::sync::Mutex::default(),
             observer: tokio::sync::Mutex::default(),
+            databases: Mutex::default(),
+            sql_refusal: Mutex::default(),
+            upstream_loaded: Mutex::default(),
+            is_reload_unverified: std::sync::atomic::AtomicBool::default(),
             control: Mutex::default(),
             change: tokio::sync::Mutex::default(),
             swaps: std::sync::atomic::AtomicU64::default(),
+            roles: tokio::sync::Mutex::default(),
             slots: tokio::sync::Mutex::default(),
             stopping: Mutex::default(),
             is_opening: std::sync::atomic::AtomicBool::default(),

@@ -118,9 +118,10 @@ impl Postgres {
         };
         match timeout(limit, commit).await {
             Ok(Ok(_)) => Ok(begin.elapsed()),
+            Ok(Err(error)) if error.is_refusal() => Err(error),
             Ok(Err(error)) => Err(Error::Probe {
                 what: "commit",
-                why: error.to_string(),
+                why: error.server_message(),
             }),
             Err(_) => Err(Error::Probe {
                 what: "commit",

@@ -1,9 +1,13 @@
-//! PostgreSQL's auxiliary processes as the kernel shows them.
+//! PostgreSQL's processes as the kernel shows them.
 //!
 //! `pg_stat_wal_receiver` shows nothing while a receiver connects, and a frozen startup process
 //! keeps an old one alive (hazards X10): only the process list says that there is none.
 
 use std::fs;
+
+use cluster_core::model::Lsn;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 /// The process ids of the postmaster's children.
 fn children(postmaster: i32) -> Vec<i32> {
@@ -35,37 +39,197 @@ pub(super) fn parent(pid: i32) -> Option<i32> {
         .ok()
 }
 
-/// The first child whose title holds one of `words`, as PostgreSQL sets it for that process kind.
-fn child_titled(postmaster: i32, words: &[&str]) -> Option<i32> {
-    children(postmaster).into_iter().find(|pid| {
-        fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|bytes| {
-            let title = String::from_utf8_lossy(&bytes).into_owned();
-            let title = title.strip_prefix("postgres: ").unwrap_or(&title);
-            // "postgres: <cluster_name>: startup recovering …"
-            let kind = title.split_once(": ").map_or(title, |(_, kind)| kind);
-            words.iter().any(|word| kind.starts_with(word))
-        })
+/// A process title without the leading `postgres: <cluster_name>: `.
+fn title(pid: i32) -> Option<String> {
+    let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let text = text.split('\0').next()?.strip_prefix("postgres: ")?;
+    let text = text.split_once(": ").map_or(text, |(_, rest)| rest);
+    Some(text.trim_end().to_owned())
+}
+
+fn titles(postmaster: i32) -> impl Iterator<Item = (i32, String)> {
+    children(postmaster)
+        .into_iter()
+        .filter_map(|pid| Some((pid, title(pid)?)))
+}
+
+/// Whether a title names a client's address, as those of backends and walsenders do.
+fn has_client(title: &str) -> bool {
+    title.split(' ').skip(2).any(|word| {
+        let port = word
+            .strip_suffix(')')
+            .and_then(|word| word.rsplit_once('('));
+        word == "[local]" || port.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
     })
+}
+
+/// A backend's title starts with its role, which may well be called `startup`.
+fn is_auxiliary(title: &str, kind: &str) -> bool {
+    title.split(' ').next() == Some(kind) && !has_client(title)
+}
+
+fn auxiliary(postmaster: i32, kind: &str) -> Option<(i32, String)> {
+    titles(postmaster).find(|(_, title)| is_auxiliary(title, kind))
+}
+
+/// The scheduler state, as in `ps`.
+fn state(pid: i32) -> Option<char> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
 
 /// Whether this process is stopped (SIGSTOP, a debugger): it is there and does nothing.
 pub(super) fn is_frozen(pid: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let state = stat.rsplit_once(')').map(|(_, rest)| rest.trim_start());
-    state.is_some_and(|rest| rest.starts_with(['T', 't']))
+    matches!(state(pid), Some('T' | 't'))
+}
+
+/// Sends a signal. A process that has exited meanwhile needs none.
+pub(super) fn signal(pid: i32, signal: Signal) {
+    let _ = kill(Pid::from_raw(pid), signal);
+}
+
+/// Whether the process has taken delivery of SIGHUP and gone back to sleep.
+pub(super) fn has_handled_sighup(pid: i32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
+    let pending = pending.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    pending.is_some_and(|mask| mask & 1 == 0) && state(pid) == Some('S')
 }
 
 /// The walreceiver of this postmaster.
 pub(super) fn receiver(postmaster: i32) -> Option<i32> {
-    child_titled(postmaster, &["walreceiver", "wal receiver"])
+    auxiliary(postmaster, "walreceiver").map(|(pid, _)| pid)
+}
+
+/// How far a walreceiver has flushed; `None` before its first flush.
+pub(super) fn streaming_position(receiver: i32) -> Option<Lsn> {
+    position_in(receiver, &title(receiver)?)
+}
+
+/// The highest position that a physical walsender has sent, and therefore found flushed.
+pub(super) fn highest_sent(postmaster: i32) -> Option<Lsn> {
+    let senders = titles(postmaster).filter(|(_, title)| title.starts_with("walsender "));
+    senders
+        .filter_map(|(pid, title)| position_in(pid, &title))
+        .max()
+}
+
+/// A title is rewritten in place, so one reading may be torn: the lower of two counts.
+fn position_in(pid: i32, first: &str) -> Option<Lsn> {
+    let position = |title: &str| title.rsplit_once(" streaming ")?.1.parse::<Lsn>().ok();
+    position(first).min(position(&title(pid)?))
+}
+
+/// The client backends, idle ones first.
+pub(super) fn clients(postmaster: i32) -> Vec<i32> {
+    let mut clients: Vec<_> = titles(postmaster)
+        .filter(|(_, title)| has_client(title) && !title.starts_with("walsender "))
+        .collect();
+    clients.sort_by_key(|(_, title)| !title.ends_with(" idle"));
+    clients.into_iter().map(|(pid, _)| pid).collect()
+}
+
+/// Backends whose commit waits for a synchronous standby. The title includes the commit's position.
+pub(super) fn waiting_commits(postmaster: i32) -> Vec<(i32, String)> {
+    let is_waiting = |title: &str| {
+        title
+            .rsplit_once(" waiting for ")
+            .is_some_and(|(_, position)| position.parse::<Lsn>().is_ok())
+    };
+    titles(postmaster)
+        .filter(|(_, title)| is_waiting(title))
+        .collect()
+}
+
+/// The databases in which a local login of `role` waits for a lock; none if the server is frozen.
+pub(super) fn blocked_logins(postmaster: i32, role: &str) -> Vec<String> {
+    if is_frozen(postmaster) {
+        return Vec::new();
+    }
+    let database = |(_, title): (i32, String)| {
+        let rest = title.strip_prefix(role)?.strip_prefix(' ')?;
+        let (database, activity) = rest.rsplit_once(" [local] ")?;
+        matches!(activity, "authentication waiting" | "startup waiting")
+            .then(|| database.to_owned())
+    };
+    titles(postmaster).filter_map(database).collect()
+}
+
+/// What the startup process is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Replay {
+    /// It runs or waits for the disk.
+    Busy,
+    /// It sleeps in the middle of the WAL: a conflict, a pause or an apply delay.
+    Blocked,
+    /// It sleeps with no segment open. It closes the segment when it finds no further record.
+    WaitsForWal,
+}
+
+/// The startup process, once it has begun to read WAL.
+pub(super) struct Startup {
+    pub replay: Replay,
+    /// The number of the segment it reads. It tries several timelines, so that part is left out.
+    pub segment: String,
+}
+
+/// Inspects the startup process of this postmaster.
+pub(super) fn startup(postmaster: i32) -> Option<Startup> {
+    let (pid, title) = auxiliary(postmaster, "startup")?;
+    let segment = title.split(' ').find(|word| is_segment(word))?[8..].to_owned();
+    let was_asleep = state(pid) == Some('S');
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten();
+    let has_segment_open = descriptors
+        .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
+        .any(|path| {
+            path.file_name()
+                .and_then(|name| name.to_str())
+                .is_some_and(is_segment)
+        });
+    let replay = if !was_asleep || state(pid) != Some('S') {
+        Replay::Busy
+    } else if has_segment_open || title.ends_with(" waiting") {
+        Replay::Blocked
+    } else {
+        Replay::WaitsForWal
+    };
+    Some(Startup { replay, segment })
+}
+
+fn is_segment(name: &str) -> bool {
+    name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// The startup process and how often it has gone to sleep so far.
 pub(super) fn startup_turns(postmaster: i32) -> Option<(i32, u64)> {
-    let pid = child_titled(postmaster, &["startup"])?;
+    let (pid, _) = auxiliary(postmaster, "startup")?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status
         .lines()
         .find(|line| line.starts_with("voluntary_ctxt_switches"))?;
     Some((pid, line.split_whitespace().nth(1)?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_name_is_not_mistaken_for_an_auxiliary_process() {
+        assert!(is_auxiliary("walreceiver", "walreceiver"));
+        assert!(is_auxiliary(
+            "walreceiver streaming 0/3000148",
+            "walreceiver"
+        ));
+        for title in [
+            "startup app ::1(40112) idle",
+            "startup my db [local] SELECT",
+            "startups",
+        ] {
+            assert!(!is_auxiliary(title, "startup"), "{title}");
+        }
+    }
 }

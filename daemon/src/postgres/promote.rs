@@ -9,10 +9,11 @@
 use std::time::Duration;
 
 use cluster_core::model::timeline::parse_history;
-use cluster_core::model::{Epoch, Lsn, TimelineId};
+use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
 use clusterd_guard::mutants::{self, Mutant};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use tokio_postgres::error::SqlState;
 
 use super::data_dir::{is_placeholder, placeholder, segment_suffix};
 use super::options::{ConfigInputs, Gate};
@@ -26,6 +27,12 @@ const POLL: Duration = Duration::from_millis(2);
 /// A receiver that was asked for before the configuration was read may be born after it, on a busy host, and ends by
 /// itself at once. Judgement: far longer than that takes.
 const LATE_RECEIVER: Duration = Duration::from_millis(500);
+
+/// How often a server that refuses SQL is checked; every attempt forks a backend.
+const POLL_WITHOUT_SQL: Duration = Duration::from_millis(20);
+
+/// Connection slots that the daemon needs to activate a new primary.
+const OWN_SESSIONS: usize = 3;
 
 /// The end of the name of a segment that its timeline never filled.
 const PARTIAL: &str = ".partial";
@@ -106,9 +113,14 @@ impl Postgres {
     /// Ends the client sessions that were open on the standby, unless the options keep them: they could write now, and
     /// think that they read.
     pub async fn end_standby_sessions(&self) -> Result<(), Error> {
-        match self.inputs().keeps_sessions {
-            true => Ok(()),
-            false => self.end_client_sessions().await.map(drop),
+        if self.inputs().keeps_sessions {
+            return Ok(());
+        }
+        match self.end_client_sessions().await {
+            Err(error) if error.is_refusal() || error.is_disconnect() => {
+                self.terminate_clients(usize::MAX).await.map(drop)
+            }
+            ended => ended.map(drop),
         }
     }
 
@@ -132,7 +144,7 @@ impl Postgres {
     /// one before it asks for the segment by its name, and would be stranded: it gets a copy.
     fn keep_short_parent(&self, timeline: TimelineId) -> Result<(), Error> {
         let wal = self.data_path("pg_wal");
-        let text = durable_file::read(&wal.join(timeline.history_file()))?;
+        let text = durable_file::read_lossy(&wal.join(timeline.history_file()))?;
         let lines = text
             .and_then(|text| parse_history(&text))
             .unwrap_or_default();
@@ -188,10 +200,10 @@ impl Postgres {
             }
             ServerProcess::Ending { why } => return Err(Error::NotRunning { why }),
         };
-        let session = self.session().await?;
-        let row = session
-            .query_one(self.limits().statement, sql::IS_SEALED, &[])
-            .await?;
+        let row = match self.query_row(pid, sql::IS_SEALED).await {
+            Err(error) if error.is_refusal() => return self.require_sealed_without_sql().await,
+            row => row?,
+        };
         if !row.get::<_, bool>("recovering") {
             return not_sealed("it is a primary already");
         }
@@ -212,6 +224,38 @@ impl Postgres {
             end: Lsn(number("ended")),
             segment: number("segment"),
         })
+    }
+
+    async fn query_row(
+        &self,
+        postmaster: i32,
+        statement: &str,
+    ) -> Result<tokio_postgres::Row, Error> {
+        let session = self.session().await;
+        let session = session.map_err(|error| self.explain_timeout(postmaster, error))?;
+        session
+            .query_one(self.limits().statement, statement, &[])
+            .await
+    }
+
+    async fn require_sealed_without_sql(&self) -> Result<Sealed, Error> {
+        match self.observe().await {
+            PostgresStatus::Standby(standby)
+                if standby.follows.is_none()
+                    && standby.receiver.is_none()
+                    && standby.at_end_of_wal =>
+            {
+                let control = self.control_data().await?;
+                Ok(Sealed {
+                    checkpointed: control.checkpoint_timeline,
+                    end: standby.proven_end(),
+                    segment: control.wal_segment_bytes,
+                })
+            }
+            _ => Err(Error::NotSealed {
+                why: "it is not a detached standby at the end of its WAL".to_owned(),
+            }),
+        }
     }
 
     /// Makes every number below `timeline` look taken; the newest one that really is.
@@ -260,10 +304,11 @@ impl Postgres {
 
     /// Asks for the promotion and waits for the end of recovery; returns the timeline it is on.
     async fn leave_recovery(&self, epoch: Epoch, limit: Duration) -> Result<TimelineId, Error> {
-        let session = self.session().await?;
-        if let ServerProcess::Running { pid, .. } = self.process().await?
-            && let Some((startup, _)) = processes::startup_turns(pid)
-        {
+        let ServerProcess::Running { pid, .. } = self.process().await? else {
+            let why = self.last_words("it ended before its promotion");
+            return Err(Error::NotRunning { why });
+        };
+        if let Some((startup, _)) = processes::startup_turns(pid) {
             self.supervisor().hasten(startup).await;
         }
         durable_file::replace(&self.data_path("promote"), b"", 0o600, self.owner())?;
@@ -272,9 +317,8 @@ impl Postgres {
             return Err(error.into());
         }
         let begin = Instant::now();
-        let statement = self.limits().statement;
         loop {
-            let row = session.query_one(statement, sql::PROMOTED_ONTO, &[]).await;
+            let row = self.query_row(pid, sql::PROMOTED_ONTO).await;
             match row.map(|row| row.get::<_, Option<String>>(0)) {
                 Ok(Some(hex)) => {
                     let timeline = u32::from_str_radix(&hex, 16).map(TimelineId);
@@ -284,11 +328,17 @@ impl Postgres {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    if let ServerProcess::Running { .. } = self.process().await? {
-                        return Err(error);
+                    if !matches!(self.process().await?, ServerProcess::Running { .. }) {
+                        let why = self.last_words("it ended during its promotion");
+                        return Err(Error::NotRunning { why });
                     }
-                    let why = self.last_words("it ended during its promotion");
-                    return Err(Error::NotRunning { why });
+                    if error.sql_state() == Some(&SqlState::TOO_MANY_CONNECTIONS) {
+                        // The gate is closed, so clients cannot take these slots again.
+                        self.terminate_clients(OWN_SESSIONS).await?;
+                    } else if let PostgresStatus::Primary(primary) = self.observe().await {
+                        return Ok(primary.timeline);
+                    }
+                    sleep(POLL_WITHOUT_SQL).await;
                 }
             }
             if begin.elapsed() > limit {

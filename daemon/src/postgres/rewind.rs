@@ -15,7 +15,7 @@ use clusterd_guard::mutants::{self, Mutant};
 
 use super::data_dir::{Marker, segment_suffix};
 use super::options::Upstream;
-use super::{Error, Postgres, conninfo, durable_file};
+use super::{Error, Postgres, ToolExit, durable_file};
 
 /// What a rewind did.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,15 +65,14 @@ impl Postgres {
             return Err(needs_clone("it has neither checksums nor wal_log_hints"));
         }
         self.write_config(&self.inputs())?; // the passfile must be there
+        // A missing privilege that pg_rewind finds later would cost a clone.
+        let conninfo = self.check_rewind_login(source).await?;
         if !mutants::is_on(Mutant::RewindWithoutMarker) {
             self.set_marker(Marker::Rewind, &source.member.to_string())?;
         }
         let args = vec![
             format!("--target-pgdata={}", self.options().data_dir.display()),
-            format!(
-                "--source-server={}",
-                conninfo::rewind(self.options(), source)
-            ),
+            format!("--source-server={conninfo}"),
             "--no-ensure-shutdown".to_owned(),
             "--progress".to_owned(),
         ];
@@ -104,11 +103,17 @@ impl Postgres {
 
     /// Sorts a failure: nothing was changed, or only a clone can help.
     fn after_failure(&self, error: Error) -> Result<RewindOutcome, Error> {
-        let Error::ToolFailed { said, .. } = &error else {
+        let Error::ToolFailed { said, exit, .. } = &error else {
             return Err(error); // killed or unknown: the marker stays
         };
-        let whole = durable_file::read(&self.state_path("pg_rewind.log"))?.unwrap_or_default();
-        if !whole.contains("connected to server") {
+        let whole =
+            durable_file::read_lossy(&self.state_path("pg_rewind.log"))?.unwrap_or_default();
+        // Missing output proves nothing: the log's volume may be full.
+        let has_reported = matches!(exit, ToolExit::Code(_))
+            && ["error: ", "fatal: "]
+                .iter()
+                .any(|word| whole.contains(word));
+        if has_reported && !whole.contains("connected to server") {
             self.put_standby_signal()?;
             self.clear_marker(Marker::Rewind)?;
             return Err(Error::SourceUnreachable { why: said.clone() });
@@ -163,7 +168,12 @@ impl Postgres {
             })?
             .flatten()
             .filter_map(|entry| entry.file_name().into_string().ok())
-            .filter(|name| name.len() == 24 && name[..8] == first[..8] && name.as_str() >= first)
+            .filter(|name| {
+                name.len() == 24
+                    && name.is_ascii()
+                    && name[..8] == first[..8]
+                    && name.as_str() >= first
+            })
             .collect();
         names.sort();
         Ok(names)

@@ -5,9 +5,8 @@
 //! at the checkpoint from which a rewound server replays, the end of *that* backup in WAL takes the
 //! label's place in the control file, and what must still be replayed is told from nothing on disk.
 //! So a note of our own lies outside PGDATA from the rewind until the server first lets in a session,
-//! which it does only when it is consistent.
+//! or is seen to have all the WAL up to its minimum recovery point.
 
-use std::fs;
 use std::io;
 use std::sync::atomic::Ordering;
 
@@ -49,7 +48,7 @@ impl Postgres {
             ("backup_label.old", Rewound::Read),
         ];
         let found = newest.into_iter().find_map(|(name, label)| {
-            let text = fs::read_to_string(self.data_path(name)).ok()?;
+            let text = durable_file::read_lossy(&self.data_path(name)).ok()??;
             Some((text, label))
         });
         let (text, label) = found?;

@@ -1,19 +1,37 @@
-//! The roles a cluster needs, created on the first primary; no password ever reaches SQL.
+//! The roles a cluster needs, and their privileges; no password ever reaches SQL.
 //!
 //! A SCRAM verifier is computed here and sent in place of the password (hazards L9).
 
-use std::num::NonZeroU32;
-
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use ring::{digest, hmac, pbkdf2};
+use postgres_protocol::password::scram_sha_256;
 
 use super::conninfo::{quote_identifier, quote_literal};
-use super::options::{Role, Secret};
+use super::databases::MAINTENANCE;
+use super::options::Role;
+use super::session::Session;
 use super::{Error, Postgres};
 
-/// PostgreSQL's default `scram_iterations`.
-const ITERATIONS: u32 = 4096;
+/// Settings that the members' roles take over from the daemon's session. A role's default
+/// overrides those of the database and the cluster, also where only a superuser could.
+const ROLE_SETTINGS: [&str; 4] = [
+    "session_preload_libraries",
+    "local_preload_libraries",
+    "default_transaction_isolation",
+    "search_path",
+];
+
+/// Whether both roles ($1, $2) exist and one lacks a privilege, a function ($3) or a setting ($4).
+const NEEDS_PRIVILEGES: &str = "\
+SELECT count(*) = 2 AND NOT bool_and(r.rolconnlimit = -1 \
+  AND has_database_privilege(r.oid, current_database(), 'CONNECT') \
+  AND (r.rolname <> $2 OR (SELECT bool_and(has_function_privilege(r.oid, f, 'EXECUTE')) \
+    FROM unnest($3::text[]) f)) \
+  AND coalesce(r.rolconfig, '{}') @> ARRAY(SELECT s || '=' || current_setting(s) FROM unnest($4::text[]) s)) \
+FROM pg_roles r WHERE r.rolname = $1 OR r.rolname = $2";
+
+/// The row versions of the roles and of the current database.
+const FINGERPRINT: &str = "\
+SELECT concat(ARRAY(SELECT xmin::text FROM pg_authid WHERE rolname = $1 OR rolname = $2 ORDER BY oid), \
+  (SELECT xmin FROM pg_database WHERE datname = current_database()))";
 
 /// Functions `pg_rewind` reads a running source with. Source: PostgreSQL documentation, pg_rewind.
 const REWIND_FUNCTIONS: [&str; 4] = [
@@ -29,13 +47,16 @@ impl Postgres {
     pub async fn create_roles(&self) -> Result<(), Error> {
         let limit = self.limits().statement;
         let session = self.connect().await?;
-        let statements = self.member_roles()? + &self.steps_are_pending()?;
+        let statements = self.member_roles(&session).await? + &self.steps_are_pending()?;
         session.batch(limit, &statements).await?;
         let Some(app) = &self.options().app else {
             return Ok(());
         };
         session
-            .batch(limit, &role_statement(&app.owner, "LOGIN")?)
+            .batch(
+                limit,
+                &self.role_statement(&session, &app.owner, "LOGIN").await?,
+            )
             .await?;
         let there = session
             .query(
@@ -52,7 +73,7 @@ impl Postgres {
             );
             // Copying a template may take long on a slow disk.
             let limit = std::time::Duration::from_secs(60);
-            self.connect_to("postgres", limit)
+            self.connect_with(limit)
                 .await?
                 .batch(limit, &statement)
                 .await?;
@@ -60,83 +81,119 @@ impl Postgres {
         Ok(())
     }
 
-    fn member_roles(&self) -> Result<String, Error> {
+    /// Gives the replication and rewind roles their configured passwords and their attributes,
+    /// creating them if necessary. Established connections are not affected.
+    ///
+    /// # Errors
+    /// The server refused; nothing was changed.
+    pub async fn apply_member_roles(&self) -> Result<(), Error> {
+        let _turn = self.inner.roles.lock().await;
+        let session = self.new_or_kept_session().await?;
+        let statements = self.member_roles(&session).await?;
+        session.batch(self.limits().statement, &statements).await
+    }
+
+    /// Restores the privileges and settings of both roles if any is missing.
+    ///
+    /// # Errors
+    /// The server refused; nothing was changed.
+    pub async fn restore_role_privileges(&self) -> Result<(), Error> {
+        let _turn = self.inner.roles.lock().await;
+        let session = self.session().await?;
+        if !MAINTENANCE.contains(&session.database()) {
+            return Ok(());
+        }
+        let (options, limit) = (self.options(), self.limits().statement);
+        let (replication, rewind) = (&options.replication.name, &options.rewind.name);
+        let (functions, settings) = (&REWIND_FUNCTIONS[..], self.role_settings());
+        let row = session
+            .query_one(
+                limit,
+                NEEDS_PRIVILEGES,
+                &[replication, rewind, &functions, &settings],
+            )
+            .await?;
+        if row.get(0) {
+            session.batch(limit, &self.privileges(&session)).await?;
+            tracing::info!("restored the privileges of the replication and rewind roles");
+        }
+        Ok(())
+    }
+
+    /// A value that changes when one of the two roles or their database is altered.
+    ///
+    /// # Errors
+    /// The server did not answer.
+    pub async fn roles_fingerprint(&self) -> Result<String, Error> {
+        let (options, limit) = (self.options(), self.limits().observe);
+        let (replication, rewind) = (&options.replication.name, &options.rewind.name);
+        let session = self.session().await?;
+        Ok(session
+            .query_one(limit, FINGERPRINT, &[replication, rewind])
+            .await?
+            .get(0))
+    }
+
+    async fn member_roles(&self, session: &Session) -> Result<String, Error> {
         let options = self.options();
-        let rewind = quote_identifier(&options.rewind.name);
-        let mut text = role_statement(&options.replication, "LOGIN REPLICATION")?;
-        text += &role_statement(&options.rewind, "LOGIN")?;
-        for function in REWIND_FUNCTIONS {
-            text += &format!("GRANT EXECUTE ON FUNCTION {function} TO {rewind};");
+        let login = "LOGIN VALID UNTIL 'infinity'";
+        let replication = format!("{login} REPLICATION");
+        let mut text = self
+            .role_statement(session, &options.replication, &replication)
+            .await?;
+        if options.rewind.name != options.replication.name {
+            text += &self.role_statement(session, &options.rewind, login).await?;
+        }
+        Ok(text + &self.privileges(session))
+    }
+
+    fn role_settings(&self) -> Vec<&'static str> {
+        let newer = self.major().session_overrides().map(|(name, _)| name);
+        ROLE_SETTINGS.into_iter().chain(newer).collect()
+    }
+
+    fn privileges(&self, session: &Session) -> String {
+        let replication = quote_identifier(&self.options().replication.name);
+        let rewind = quote_identifier(&self.options().rewind.name);
+        // Keeps users' DDL event triggers from rejecting the grants.
+        let mut text = String::from("SET LOCAL session_replication_role = replica;");
+        for role in [&replication, &rewind] {
+            text += &format!("ALTER ROLE {role} CONNECTION LIMIT -1;");
+            for name in self.role_settings() {
+                text += &format!("ALTER ROLE {role} SET {name} FROM CURRENT;");
+            }
         }
         if self.major().has_reserved_connections() {
-            let replication = quote_identifier(&options.replication.name);
             text += &format!("GRANT pg_use_reserved_connections TO {replication}, {rewind};");
         }
-        Ok(text)
+        // A grant in a template would be copied into users' databases.
+        if MAINTENANCE.contains(&session.database()) {
+            let database = quote_identifier(session.database());
+            text += &format!("GRANT CONNECT ON DATABASE {database} TO {replication}, {rewind};");
+            for function in REWIND_FUNCTIONS {
+                text += &format!("GRANT EXECUTE ON FUNCTION {function} TO {rewind};");
+            }
+        }
+        text
     }
-}
 
-/// Creates a role if it is not there, then sets its attributes and verifier.
-fn role_statement(role: &Role, attributes: &str) -> Result<String, Error> {
-    let name = quote_identifier(&role.name);
-    let literal = quote_literal(&role.name);
-    let verifier = quote_literal(&verifier(&role.password)?);
-    Ok(format!(
-        "DO $do$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = {literal}) THEN \
-         CREATE ROLE {name}; END IF; END $do$; \
-         ALTER ROLE {name} {attributes} PASSWORD {verifier};"
-    ))
-}
-
-/// `SCRAM-SHA-256$<iterations>:<salt>$<stored key>:<server key>` (RFC 5802, PostgreSQL's form).
-///
-/// Passwords are used byte for byte; for ASCII ones, SASLprep changes nothing.
-fn verifier(password: &Secret) -> Result<String, Error> {
-    use ring::rand::SecureRandom;
-    let mut salt = [0_u8; 16];
-    ring::rand::SystemRandom::new()
-        .fill(&mut salt)
-        .map_err(|_| Error::File {
-            verb: "read",
-            path: "/dev/urandom".into(),
-            source: std::io::Error::other("no randomness"),
-        })?;
-    Ok(verifier_with(password, &salt))
-}
-
-fn verifier_with(password: &Secret, salt: &[u8]) -> String {
-    let mut salted = [0_u8; digest::SHA256_OUTPUT_LEN];
-    let iterations = NonZeroU32::new(ITERATIONS).unwrap_or(NonZeroU32::MIN);
-    pbkdf2::derive(
-        pbkdf2::PBKDF2_HMAC_SHA256,
-        iterations,
-        salt,
-        password.expose().as_bytes(),
-        &mut salted,
-    );
-    let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
-    let client = hmac::sign(&key, b"Client Key");
-    let stored = digest::digest(&digest::SHA256, client.as_ref());
-    let server = hmac::sign(&key, b"Server Key");
-    format!(
-        "SCRAM-SHA-256${ITERATIONS}:{}${}:{}",
-        BASE64_STANDARD.encode(salt),
-        BASE64_STANDARD.encode(stored),
-        BASE64_STANDARD.encode(server)
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_verifier_has_postgres_form_and_not_the_password() {
-        let text = verifier_with(&Secret::new("pencil"), &[7; 16]);
-        assert!(
-            text.starts_with("SCRAM-SHA-256$4096:BwcHBwcHBwcHBwcHBwcHBw==$"),
-            "{text}"
-        );
-        assert!(!text.contains("pencil"));
+    /// Statements that create or alter a role. The verifier is not logged if they fail.
+    async fn role_statement(
+        &self,
+        session: &Session,
+        role: &Role,
+        attributes: &str,
+    ) -> Result<String, Error> {
+        let exists = "SELECT FROM pg_roles WHERE rolname = $1::text::name";
+        let rows = session
+            .query(self.limits().statement, exists, &[&role.name])
+            .await?;
+        let verb = if rows.is_empty() { "CREATE" } else { "ALTER" };
+        let name = quote_identifier(&role.name);
+        let verifier = quote_literal(&scram_sha_256(role.password.expose().as_bytes()));
+        Ok(format!(
+            "SET LOCAL log_min_error_statement = panic; \
+             {verb} ROLE {name} {attributes} PASSWORD {verifier};"
+        ))
     }
 }

@@ -3,18 +3,17 @@
 //! There is no other start than `start_standby`: a primary is a standby that was promoted.
 
 use std::io::{Read, Seek, SeekFrom};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::model::{Lsn, parameters};
+use cluster_core::model::{Lsn, PostgresStatus, parameters};
+use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::access::beside;
 use super::data_dir::DataDirKind;
 use super::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
 use super::supervisor::{Program, ServerProcess};
 use super::tool::environment;
-use super::{Error, Postgres, lock, sql};
+use super::{Error, Postgres, lock, processes, sql};
 
 /// The file the guard appends PostgreSQL's output to.
 const OUTPUT: &str = "postgresql.log";
@@ -24,6 +23,9 @@ const OUTPUT_LIMIT: u64 = 64 << 20;
 
 /// How often a wait looks again.
 const STEP: Duration = Duration::from_millis(10);
+
+/// Most starts accept connections within this time.
+const USUAL_START: Duration = Duration::from_secs(1);
 
 /// What a hand-over waits for on the old primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,10 +95,12 @@ impl Postgres {
         self.drop_session().await;
         *lock(&self.inner.stopping) = None;
         let data_dir = self.options().data_dir.clone();
-        Ok(self
+        let pid = self
             .supervisor()
             .start_postmaster(program, data_dir)
-            .await?)
+            .await?;
+        self.note_upstream_loaded(pid);
+        Ok(pid)
     }
 
     /// The output file exists and begins anew when it has grown large; one old one is kept.
@@ -154,7 +158,7 @@ impl Postgres {
             .map_err(Error::from)
     }
 
-    /// Waits until the server answers us.
+    /// Waits until the server answers us, or is a consistent standby that refuses SQL.
     pub async fn wait_answering(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
         loop {
@@ -162,7 +166,10 @@ impl Postgres {
                 let why = self.last_words("it ended while starting");
                 return Err(Error::NotRunning { why });
             }
-            if self.session().await.is_ok() {
+            if self.session().await.is_ok()
+                || (begin.elapsed() > USUAL_START
+                    && matches!(self.observe().await, PostgresStatus::Standby(_)))
+            {
                 return Ok(());
             }
             if begin.elapsed() > limit {
@@ -224,66 +231,6 @@ impl Postgres {
         Ok(())
     }
 
-    /// When the server last read its files, in microseconds; none: it does not run.
-    async fn config_loaded(&self) -> Result<Option<i64>, Error> {
-        let ServerProcess::Running { .. } = self.process().await? else {
-            return Ok(None);
-        };
-        let session = self.session().await?;
-        let limit = self.limits().statement;
-        let row = session.query_one(limit, sql::CONFIG_LOADED, &[]).await?;
-        Ok(Some(row.get(0)))
-    }
-
-    /// Asks the server to read its files again, and waits until it has: later than at `before`. The caller has
-    /// the turn, so nobody else's reload is taken for this one.
-    ///
-    /// The postmaster reads them before any of its children does, so a session of ours that shows a
-    /// newer load time proves that hba is in force as well.
-    async fn reload_after(&self, before: i64) -> Result<(), Error> {
-        let limit = self.limits().statement;
-        let session = self.session().await?;
-        self.supervisor().reload().await?;
-        let begin = Instant::now();
-        loop {
-            let row = session.query_one(limit, sql::CONFIG_LOADED, &[]).await?;
-            if row.get::<_, i64>(0) > before {
-                return Ok(());
-            }
-            if begin.elapsed() > limit {
-                return Err(Error::TimedOut {
-                    what: "reloading",
-                    limit,
-                });
-            }
-            sleep(Duration::from_millis(2)).await;
-        }
-    }
-
-    /// Writes the files and, if the server runs, reloads them.
-    pub async fn apply_config(&self, inputs: &ConfigInputs) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
-        self.apply_config_in_turn(inputs).await
-    }
-
-    pub(super) async fn apply_config_in_turn(&self, inputs: &ConfigInputs) -> Result<(), Error> {
-        // Until the server has read it, a gate just opened on disk is not open. After a failure it stays
-        // so: nobody knows what the server has read.
-        if inputs.gate == Gate::Open && self.inputs().gate == Gate::Closed {
-            self.inner.is_opening.store(true, Ordering::Release);
-        }
-        let (postgres, wanted) = (self.clone(), inputs.clone());
-        let writing = beside(move || postgres.write_config(&wanted));
-        let (written, before) = tokio::join!(writing, self.config_loaded());
-        written?;
-        if let Some(before) = before? {
-            self.replace_bad_lines(inputs).await?;
-            self.reload_after(before).await?;
-        }
-        self.inner.is_opening.store(false, Ordering::Release);
-        Ok(())
-    }
-
     /// Lets these members in by hba and no others; whether that was not so already. Everything else in
     /// the configuration stays as it is.
     pub async fn admit_members(&self, members: &[MemberAddress]) -> Result<bool, Error> {
@@ -329,6 +276,19 @@ impl Postgres {
         Ok(u64::try_from(row.get::<_, i64>(0)).unwrap_or(0))
     }
 
+    /// Terminates up to `most` client sessions by signal, idle ones first; returns how many.
+    pub(super) async fn terminate_clients(&self, most: usize) -> Result<usize, Error> {
+        let ServerProcess::Running { pid, .. } = self.process().await? else {
+            return Ok(0);
+        };
+        let mut clients = processes::clients(pid);
+        clients.truncate(most);
+        for client in &clients {
+            processes::signal(*client, Signal::SIGTERM);
+        }
+        Ok(clients.len())
+    }
+
     /// While clients are kept out: who is left, and how far the standby whose name begins so is.
     pub async fn look_at_drain(&self, standby: &str) -> Result<Drain, Error> {
         let session = self.session().await?;
@@ -344,7 +304,7 @@ impl Postgres {
 
     /// CHECKPOINT, in a session of its own, because it may take long.
     pub async fn checkpoint(&self, limit: Duration) -> Result<(), Error> {
-        self.connect_to("postgres", limit)
+        self.connect_with(limit)
             .await?
             .batch(limit, "CHECKPOINT")
             .await
@@ -370,9 +330,7 @@ impl Postgres {
         }
         if !names.is_empty() {
             let _turn = self.inner.change.lock().await;
-            if let Some(before) = self.config_loaded().await? {
-                self.reload_after(before).await?;
-            }
+            self.reload_after(self.config_loaded().await?).await?;
         }
         Ok(names)
     }

@@ -1,32 +1,6 @@
-//! Every statement we send, and the connection it goes over.
-//!
-//! All sessions are over the Unix socket, with `synchronous_commit = local`: with a fence name in
-//! force a session of ours would otherwise wait for ever (DESIGN 5.9). Every call has a limit.
+//! The statements that the daemon runs on its own server.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
-
-use tokio::time::timeout;
-use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Config, NoTls, Row, Statement};
-
-use super::{Error, Postgres, lock};
-
-/// One session. Dropping it ends it.
-pub(super) struct Session {
-    client: Client,
-    /// Statements the server has parsed and planned already: the same few are asked many times a
-    /// second.
-    prepared: Mutex<HashMap<String, Statement>>,
-    driver: tokio::task::JoinHandle<()>,
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.driver.abort();
-    }
-}
+pub(super) use super::session::Session;
 
 /// Everything `observe` needs in one row; see `status` for the columns. It is asked several times a second: one look
 /// at the processes, and none at their databases and roles, which the view `pg_stat_activity` adds.
@@ -39,7 +13,7 @@ SELECT r.recovering, \
   current_setting('recovery_min_apply_delay') <> '0' AS delayed, \
   (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::int8 AS replayed_at, \
   (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 AS delay, \
-  a.startup_wait, a.receiver_seen, \
+  a.startup_wait, a.startup_wait_type, a.receiver_seen, \
   current_setting('primary_conninfo') AS conninfo, \
   coalesce(current_setting('clusterd.follows', true), '') AS follows, \
   current_setting('restore_command') <> '' AS asks_archive, \
@@ -54,6 +28,7 @@ SELECT r.recovering, \
   (extract(epoch FROM clock_timestamp() - a.oldest_start) * 1000)::int8 AS oldest \
 FROM (SELECT pg_is_in_recovery() AS recovering) r LEFT JOIN pg_stat_wal_receiver w ON true, \
   (SELECT min(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_wait, \
+     min(wait_event_type) FILTER (WHERE backend_type = 'startup') AS startup_wait_type, \
      min(pid) FILTER (WHERE backend_type = 'walreceiver') AS receiver_seen, \
      min(xact_start) FILTER (WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()) \
        AS oldest_start \
@@ -61,8 +36,15 @@ FROM (SELECT pg_is_in_recovery() AS recovering) r LEFT JOIN pg_stat_wal_receiver
 
 /// What the startup process waits for.
 pub(super) const STARTUP_WAIT: &str = "\
-SELECT (SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup') AS startup_wait, \
-  CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END AS paused";
+SELECT min(wait_event) AS startup_wait, min(wait_event_type) AS startup_wait_type \
+FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup'";
+
+/// Ends the sessions that can hold a lock, a snapshot or a buffer pin. Cancelling would not be
+/// enough for one that is idle in a transaction.
+pub(super) const END_TRANSACTIONS: &str = "\
+SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(NULL) \
+WHERE datid IS NOT NULL AND pid <> pg_backend_pid() \
+  AND (backend_xmin IS NOT NULL OR pid IN (SELECT pid FROM pg_locks WHERE locktype <> 'advisory'))";
 
 /// Where the WAL that is flushed ends; no row in recovery.
 pub(super) const FLUSHED: &str = "\
@@ -93,7 +75,7 @@ pub(super) const CONFIG_LOADED: &str =
     "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8";
 
 /// The process behind a session.
-const OWN_PID: &str = "SELECT pg_backend_pid()";
+pub(super) const OWN_PID: &str = "SELECT pg_backend_pid()";
 
 /// The walsenders.
 pub(super) const SENDERS: &str = "\
@@ -260,97 +242,8 @@ pub(super) const WAITS_FOR: &str =
 /// A record in WAL that is flushed when it returns, and that no table shows.
 pub(super) const COMMIT_PROBE: &str = "SELECT pg_logical_emit_message(true, 'clusterd', '')";
 
-impl Session {
-    /// Connects within `limit`.
-    pub async fn open(config: &Config, limit: Duration) -> Result<Session, Error> {
-        let (client, connection) = timeout(limit, config.connect(NoTls))
-            .await
-            .map_err(|_| Error::SqlTimedOut { limit })?
-            .map_err(|source| Error::Sql {
-                source: Box::new(source),
-            })?;
-        let driver = tokio::spawn(async move {
-            // An error here ends the session; whoever uses it next sees it closed.
-            let _ = connection.await;
-        });
-        Ok(Session {
-            client,
-            prepared: Mutex::default(),
-            driver,
-        })
-    }
-
-    /// Whether the server or the socket has gone.
-    pub fn is_closed(&self) -> bool {
-        self.client.is_closed()
-    }
-
-    /// Runs one statement and returns its rows.
-    pub async fn query(
-        &self,
-        limit: Duration,
-        statement: &str,
-        parameters: &[&(dyn ToSql + Sync)],
-    ) -> Result<Vec<Row>, Error> {
-        let asked = async {
-            let prepared = self.prepared(statement).await?;
-            self.client.query(&prepared, parameters).await
-        };
-        timeout(limit, asked)
-            .await
-            .map_err(|_| Error::SqlTimedOut { limit })?
-            .map_err(|source| Error::Sql {
-                source: Box::new(source),
-            })
-    }
-
-    async fn prepared(&self, text: &str) -> Result<Statement, tokio_postgres::Error> {
-        let known = lock(&self.prepared).get(text).cloned();
-        if let Some(statement) = known {
-            return Ok(statement);
-        }
-        let statement = self.client.prepare(text).await?;
-        lock(&self.prepared).insert(text.to_owned(), statement.clone());
-        Ok(statement)
-    }
-
-    /// Has statements parsed that will be run later; those that are known already cost nothing.
-    pub async fn prepare(&self, limit: Duration, statements: &[&str]) -> Result<(), Error> {
-        for statement in statements {
-            timeout(limit, self.prepared(statement))
-                .await
-                .map_err(|_| Error::SqlTimedOut { limit })?
-                .map_err(|source| Error::Sql {
-                    source: Box::new(source),
-                })?;
-        }
-        Ok(())
-    }
-
-    /// Runs one statement that returns one row.
-    pub async fn query_one(
-        &self,
-        limit: Duration,
-        statement: &str,
-        parameters: &[&(dyn ToSql + Sync)],
-    ) -> Result<Row, Error> {
-        let mut rows = self.query(limit, statement, parameters).await?;
-        rows.pop().ok_or(Error::NoRow)
-    }
-
-    /// Runs statements without parameters.
-    pub async fn batch(&self, limit: Duration, statements: &str) -> Result<(), Error> {
-        timeout(limit, self.client.batch_execute(statements))
-            .await
-            .map_err(|_| Error::SqlTimedOut { limit })?
-            .map_err(|source| Error::Sql {
-                source: Box::new(source),
-            })
-    }
-}
-
 /// What is asked in a hand-over or a promotion, while the whole cluster waits for every answer.
-const HAND_OVER: &[&str] = &[
+pub(super) const HAND_OVER: &[&str] = &[
     COMMIT_PROBE,
     CONFIG_LOADED,
     DRAIN,
@@ -361,66 +254,3 @@ const HAND_OVER: &[&str] = &[
     SLOTS,
     STARTUP_WAIT,
 ];
-
-impl Postgres {
-    /// Has the server parse and plan now what a hand-over will ask of it. Again it costs nothing, as long as the
-    /// session lives.
-    pub async fn prepare_hand_over(&self) -> Result<(), Error> {
-        let session = self.session().await?;
-        session.prepare(self.limits().statement, HAND_OVER).await
-    }
-
-    /// Opens a session as superuser in the database `postgres`.
-    pub(super) async fn connect(&self) -> Result<Session, Error> {
-        self.connect_to("postgres", Duration::from_secs(10)).await
-    }
-
-    /// Opens a session in a database; `statement_limit` is enforced by the server as well.
-    pub(super) async fn connect_to(
-        &self,
-        database: &str,
-        statement_limit: Duration,
-    ) -> Result<Session, Error> {
-        let options = self.options();
-        let limit = self.limits().connect;
-        let mut config = Config::new();
-        config
-            .host_path(&options.socket_dir)
-            .port(options.port)
-            .user(&options.superuser)
-            .dbname(database)
-            .application_name("clusterd")
-            .connect_timeout(limit)
-            .options(format!(
-                "-c synchronous_commit=local -c search_path=pg_catalog -c log_statement=none \
-                 -c log_min_duration_statement=-1 -c default_transaction_read_only=off \
-                 -c statement_timeout={} -c lock_timeout=2000",
-                statement_limit.as_millis()
-            ));
-        Session::open(&config, limit).await
-    }
-
-    /// The kept session, opened again if it was lost.
-    pub(super) async fn session(&self) -> Result<Arc<Session>, Error> {
-        let mut kept = self.kept_session().lock().await;
-        if let Some(session) = kept.as_ref()
-            && !session.is_closed()
-        {
-            return Ok(Arc::clone(session));
-        }
-        let session = Arc::new(self.connect().await?);
-        *kept = Some(Arc::clone(&session));
-        drop(kept);
-        // On a busy host every answer would cost a turn behind all other sessions.
-        let row = session
-            .query_one(self.limits().connect, OWN_PID, &[])
-            .await?;
-        self.supervisor().hasten(row.get(0)).await;
-        Ok(session)
-    }
-
-    /// Forgets the kept session.
-    pub(super) async fn drop_session(&self) {
-        *self.kept_session().lock().await = None;
-    }
-}

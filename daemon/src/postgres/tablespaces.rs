@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::aside::{Shelf, shift};
 use super::options::Upstream;
 use super::swap::{Place, is_nothing, relink, remove_tree};
-use super::{Error, Postgres, conninfo};
+use super::{Error, Postgres};
 
 const PLACES: &str = "SELECT pg_tablespace_location(oid) FROM pg_tablespace";
 
@@ -76,9 +76,12 @@ impl Postgres {
     /// Those of the source that the present data directory does not lead to. None where its role for pg_rewind is not let in, as
     /// by the source of a standby cluster: pg_basebackup then makes them where they lie, or says why it cannot.
     pub(super) async fn tablespaces_of(&self, upstream: &Upstream, known: &[Place]) -> Vec<Place> {
-        let to = conninfo::rewind(self.options(), upstream);
-        let arguments = ["-XAtqw0", "-d", &to, "-c", PLACES].map(str::to_owned);
-        let said = match self.read_tool("psql", &arguments).await {
+        let query = async {
+            let to = self.check_rewind_login(upstream).await?;
+            let arguments = ["-XAtqw0", "-d", &to, "-c", PLACES].map(str::to_owned);
+            self.read_tool("psql", &arguments).await
+        };
+        let said = match query.await {
             Ok(said) if said.success => said.stdout,
             Ok(said) => {
                 tracing::info!(

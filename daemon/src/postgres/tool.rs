@@ -110,14 +110,19 @@ impl Postgres {
     ) -> Result<String, Error> {
         let output = self.state_path(&format!("{name}.log"));
         super::durable_file::write(&output, b"", 0o600, self.owner())?;
+        let mut env = environment(&[]);
+        if name == "initdb" {
+            // It chooses the cluster's time zone, which should be the host's.
+            env.retain(|(key, _)| key != "TZ");
+        }
         let program = Program {
             program,
             args,
-            env: environment(&[]),
+            env,
             output: output.clone(),
         };
         let exit = self.supervisor().run_tool(program, limit).await?;
-        let said = super::durable_file::read(&output)?.unwrap_or_default();
+        let said = super::durable_file::read_lossy(&output)?.unwrap_or_default();
         match exit {
             ToolExit::Code(0) => Ok(said),
             ToolExit::TimedOut => Err(Error::ToolTimedOut {
@@ -133,11 +138,27 @@ impl Postgres {
     }
 }
 
-/// The end of what a program said, short enough for a message.
+/// The last lines of a program's output, preceded by its first error if that came earlier.
 pub fn tail(text: &str) -> String {
-    let lines: Vec<&str> = text
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .collect();
-    lines[lines.len().saturating_sub(6)..].join("; ")
+    const LINES: usize = 6;
+    let lines = text.split(['\n', '\r']).map(str::trim);
+    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    let (earlier, last) = lines.split_at(lines.len().saturating_sub(LINES));
+    let severities = ["PANIC: ", "FATAL: ", "ERROR: ", ": error: ", ": fatal: "];
+    let cause = earlier
+        .iter()
+        .find(|line| severities.iter().any(|word| line.contains(word)));
+    let shown: Vec<&str> = cause.into_iter().chain(last).copied().collect();
+    shown.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_output_does_not_hide_the_error() {
+        let output = "start\nFATAL:  no space\n1\r2\r3\r4\r5\r6\r7\n";
+        assert_eq!(tail(output), "FATAL:  no space; 2; 3; 4; 5; 6; 7");
+    }
 }

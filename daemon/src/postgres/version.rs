@@ -21,6 +21,17 @@ impl Major {
         digits.parse().ok().map(Major)
     }
 
+    /// Settings of newer versions that could end or prevent a session, with their neutral values.
+    pub fn session_overrides(self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        [
+            (14, "idle_session_timeout", "0"),
+            (17, "transaction_timeout", "0"),
+            (17, "event_triggers", "off"),
+        ]
+        .into_iter()
+        .filter_map(move |(since, name, value)| (self.0 >= since).then_some((name, value)))
+    }
+
     /// `allow_alter_system` exists.
     pub fn has_allow_alter_system(self) -> bool {
         self.0 >= 17

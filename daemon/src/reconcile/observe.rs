@@ -30,11 +30,14 @@ pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observatio
             (ProcessSet::default(), Err(error))
         }
     };
-    let status = postgres.observe_process(process.map_err(Into::into)).await;
-    let answered = matches!(
-        status,
-        PostgresStatus::Standby(_) | PostgresStatus::Primary(_)
-    );
+    let (status, refusal) = postgres.observe_process(process.map_err(Into::into)).await;
+    // A primary that refuses the daemon still serves its clients, and they have no alternative.
+    // Readers do, so such a standby is taken out of load balancing.
+    let answered = match status {
+        PostgresStatus::Primary(_) => true,
+        PostgresStatus::Standby(_) => refusal.is_none(),
+        _ => false,
+    };
     Observation {
         postgres: status,
         set,

@@ -71,9 +71,6 @@ impl Actor {
             self.postgres.apply_slots(&wanted),
             self.postgres.drop_unfinished_slots(),
         );
-        if let Err(error) = dropped {
-            tracing::error!(%error, "a slot whose consumer misses changes could not be dropped");
-        }
         used?;
         armed?;
         configured.map_err(doing("configure the promotion"))?;
@@ -88,6 +85,12 @@ impl Actor {
         }
         match self.postgres.promote(epoch, timeline, PROMOTE_LIMIT).await {
             Ok(promotion) if promotion.fork == start => {
+                // The standby may have refused SQL. No consumer can connect before the gate opens.
+                if dropped.is_err()
+                    && let Err(error) = self.postgres.drop_unfinished_slots().await
+                {
+                    tracing::error!(%error, "a slot whose consumer misses changes could not be dropped");
+                }
                 let has_slots = slots.is_ok();
                 // Each takes as long as the other, and everybody waits for both.
                 let (ended, (done, is_told)) = tokio::join!(

@@ -39,6 +39,15 @@ impl Actor {
         };
         let reloaded = self.postgres.edit_config(edit).await;
         reloaded.map_err(doing("reload PostgreSQL"))?;
+        if role == Role::Primary
+            && let Err(error) = self.postgres.apply_member_roles().await
+        {
+            // The standbys' login checks report it if the roles are now out of date.
+            tracing::warn!(
+                error = error.server_message(),
+                "could not apply the configured passwords"
+            );
+        }
         Ok(Done::RequestDone(request))
     }
 }

@@ -156,7 +156,7 @@ impl RuleKeeper {
             return Ok(CALM);
         }
         // What is changed is changed by what is so now, not by the loop's last look.
-        let PostgresStatus::Primary(primary) = self.postgres.observe().await else {
+        let Some(primary) = self.postgres.query_primary().await else {
             return Ok(AFTER_FAILURE);
         };
         if !known.is_of(epoch, &primary) {
@@ -172,7 +172,8 @@ impl RuleKeeper {
     fn looked(&mut self) -> Option<(MemberReport, Primary)> {
         let report = self.report.borrow_and_update().clone()?;
         match &report.postgres {
-            PostgresStatus::Primary(primary) => {
+            // Without SQL the walsenders are unknown, and the rule in force stays.
+            PostgresStatus::Primary(primary) if self.postgres.sql_refusal().is_none() => {
                 let primary = primary.clone();
                 Some((report, primary))
             }

@@ -192,7 +192,12 @@ impl Actor {
             let PostgresStatus::Standby(standby) = looked.postgres else {
                 return Err(Error::Unknown("it is no standby any more".to_owned()));
             };
-            if standby.replayed >= until {
+            // Without SQL the replay position lags. The next seal verifies the result in any case,
+            // and the loop unblocks replay if it is held.
+            let is_received = standby.received >= Some(until);
+            if standby.replayed >= until
+                || (is_received && (standby.replay_is_held || looked.answered_at.is_none()))
+            {
                 return Ok(());
             }
             sleep(STEP).await;

@@ -37,9 +37,10 @@ pub enum PostgresStatus {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rewound_for: Option<Epoch>,
     },
-    /// In recovery, answering us.
+    /// In recovery and consistent. If it refuses SQL, its positions are lower bounds until
+    /// `at_end_of_wal` is set.
     Standby(Standby),
-    /// Out of recovery, answering us.
+    /// Out of recovery. If it refuses SQL, `flushed` is a lower bound and `senders` is unknown.
     Primary(Primary),
     /// The postmaster runs but has not answered for longer than its limit.
     Unresponsive {

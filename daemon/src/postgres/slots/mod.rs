@@ -14,6 +14,7 @@ use cluster_core::model::Lsn;
 use cluster_core::model::slots::{FoundSlot, OF_MEMBERS, PermanentSlot};
 
 use super::options::ConfigInputs;
+use super::session::Text;
 use super::{Error, Postgres, sql};
 
 /// A logical slot begins where no transaction is open that was there when it was asked for. Judgement: longer
@@ -93,11 +94,10 @@ impl Postgres {
             .await?;
         let number = |value: Option<i64>| value.and_then(|value| u64::try_from(value).ok());
         let found = rows.iter().map(|row| {
-            let logical: (Option<String>, Option<String>) =
-                (row.get("database"), row.get("plugin"));
+            let logical: (Option<Text>, Option<String>) = (row.get("database"), row.get("plugin"));
             FoundSlot {
                 name: row.get("name"),
-                logical: logical.0.zip(logical.1),
+                logical: logical.0.map(|name| name.0).zip(logical.1),
                 is_active: row.get("active"),
                 restart: number(row.get("restart")).map(Lsn),
                 kept_bytes: number(row.get("kept")).unwrap_or(0),
@@ -119,6 +119,10 @@ impl Postgres {
         // A copy is a temporary slot until it is whole.
         Ok(found
             .filter(|slot: &FoundSlot| slot.is_copy || !slot.is_unfinished)
+            // A logical slot has no confirmed position while it is being created, which may still fail.
+            .filter(|slot| {
+                slot.logical.is_none() || slot.confirmed.is_some() || slot.is_lost || slot.is_copy
+            })
             .collect())
     }
 
@@ -132,6 +136,8 @@ impl Postgres {
             match step {
                 SlotStep::Create(name, PermanentSlot::Logical { database, plugin }) => {
                     let session = self.connect_to(database, LOGICAL_LIMIT).await?;
+                    // Creation waits for the lock of every running transaction.
+                    session.batch(limit, "SET lock_timeout = 0").await?;
                     let create = match self.copies_slots_itself() {
                         true => sql::CREATE_LOGICAL_SLOT,
                         false => sql::CREATE_LONELY_SLOT,

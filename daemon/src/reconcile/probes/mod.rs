@@ -1,6 +1,8 @@
 //! Chores beside the loop: durable probes, slots, foreign settings, the first checkpoint of an
 //! epoch. Each is bounded; none decides anything. What they find goes into the member's report.
 
+mod sql_access;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -255,7 +257,10 @@ impl Chores {
     pub fn start(&self) {
         self.postgres.remove_doomed();
         tokio::spawn(self.clone().probe_volumes());
-        tokio::spawn(self.clone().probe_commits());
+        tokio::spawn(self.clone().probe_sql());
+        tokio::spawn(self.clone().maintain_session());
+        tokio::spawn(self.clone().maintain_roles());
+        tokio::spawn(self.clone().check_logins());
         tokio::spawn(self.clone().keep_slots());
         tokio::spawn(self.clone().keep_permanent_slots());
         tokio::spawn(self.clone().admit_members());
@@ -303,43 +308,11 @@ impl Chores {
         timeout(PROBE_LIMIT, asked).await.ok()?.ok()?
     }
 
-    async fn probe_commits(self) {
-        let mut tick = interval(PROBE_EVERY);
-        loop {
-            tick.tick().await;
-            let seen = self.seen.borrow().clone();
-            match seen {
-                PostgresStatus::Primary(_) => {}
-                // It stands still: its last commit grows older, which is what the limit is for [H6].
-                PostgresStatus::Unresponsive {
-                    was_primary: true, ..
-                } => continue,
-                _ => {
-                    self.findings.lock().commit = Track::default();
-                    continue;
-                }
-            }
-            // Its WAL would put the old primary ahead of the target of a hand-over. What is not tried does
-            // not grow older either: a hand-over that is called off late is no fault of the disk's.
-            if self
-                .state
-                .borrow()
-                .state
-                .open_requests()
-                .iter()
-                .any(|open| open.kind.moves_primary())
-            {
-                self.findings.lock().commit = Track::default();
-                continue;
-            }
-            let outcome = self.postgres.probe_commit(PROBE_LIMIT).await;
-            let mut found = self.findings.lock();
-            if found.commit.last_ok.is_none() {
-                // The limit counts from the first look, not from an earlier reign.
-                found.commit.last_ok = Some((now(), Duration::ZERO));
-            }
-            found.commit.took("local commit", outcome);
-        }
+    /// Whether a switchover or a similar request is open.
+    pub(super) fn is_primary_moving(&self) -> bool {
+        let applied = self.state.borrow();
+        let requests = applied.state.open_requests();
+        requests.iter().any(|request| request.kind.moves_primary())
     }
 
     /// A member whose address Raft learns only while this primary runs (one that was silent when it was

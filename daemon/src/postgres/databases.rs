@@ -1,0 +1,193 @@
+//! Chooses the database for the daemon's sessions, pg_rewind and slot synchronization.
+//!
+//! That is `postgres`, or `clusterd`, which the primary creates if `postgres` is dropped or closed.
+//! Other databases serve only as a bridge: a session prevents copying or dropping its database.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_postgres::error::SqlState;
+
+use super::options::Upstream;
+use super::session::{Session, Text};
+use super::{Error, Postgres, conninfo, lock, processes};
+
+const DEFAULT: &str = "postgres";
+const FALLBACK: &str = "clusterd";
+/// The databases that pg_hba.conf opens to other members, in order of preference.
+pub(super) const MAINTENANCE: [&str; 2] = [DEFAULT, FALLBACK];
+
+/// PostgreSQL waits five seconds for other sessions to leave a database.
+const VACATE_FOR: Duration = Duration::from_secs(6);
+/// A restore drops `postgres` and creates it again; that needs no fallback.
+const CREATE_AFTER: Duration = Duration::from_secs(3);
+/// Copying the template can take a checkpoint.
+const CREATE_LIMIT: Duration = Duration::from_secs(300);
+
+/// The best few databases. A connection limit below 10 may leave no room for the members' roles;
+/// -2 marks an interrupted DROP DATABASE.
+const USABLE: &str = "\
+SELECT datname::text FROM pg_database \
+WHERE datallowconn AND datconnlimit <> -2 AND (datname <> 'postgres' OR datconnlimit NOT BETWEEN 0 AND 9) \
+ORDER BY array_position(ARRAY['postgres', 'clusterd', 'template1'], datname::text), oid LIMIT 4";
+
+/// Whether a command that copies, renames, moves or drops this database waits for us to leave.
+/// The first test avoids reading `pg_locks`, which briefly stops the lock manager.
+const IS_WANTED: &str = "\
+SELECT CASE WHEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE state = 'active' \
+    AND pid <> pg_backend_pid() AND strpos(lower(query COLLATE \"C\"), 'database') > 0) \
+  THEN EXISTS (SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.objid \
+    WHERE l.classid = 'pg_database'::regclass AND d.datname = current_database() \
+    AND l.mode IN ('ShareLock', 'AccessExclusiveLock')) ELSE false END";
+
+/// What is known about the server's databases.
+#[derive(Default)]
+pub(super) struct Databases {
+    /// The latest result of [`USABLE`].
+    usable: Vec<String>,
+    /// The database that was left for a user's command, and when.
+    vacated: Option<(String, Instant)>,
+    /// Since when no maintenance database is usable.
+    missing_since: Option<Instant>,
+    /// The postmaster under which a login was seen waiting for a lock.
+    pub blocked_postmaster: Option<i32>,
+}
+
+impl Databases {
+    fn is_vacated(&self, name: &str) -> bool {
+        let vacated = self.vacated.as_ref();
+        vacated.is_some_and(|(vacated, at)| vacated == name && at.elapsed() < VACATE_FOR)
+    }
+
+    fn candidates(&self) -> Vec<String> {
+        let mut names = self.usable.clone();
+        for name in [DEFAULT, FALLBACK, "template1"].map(str::to_owned) {
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+        names.sort_by_key(|name| self.is_vacated(name));
+        names
+    }
+
+    fn maintenance(&self) -> Option<&'static str> {
+        let best = self.usable.first()?;
+        MAINTENANCE.into_iter().find(|name| name == best)
+    }
+}
+
+impl Postgres {
+    /// Opens a superuser session in the first database that accepts it.
+    pub(super) async fn connect_with(&self, statement_limit: Duration) -> Result<Session, Error> {
+        let mut candidates = lock(&self.inner.databases).candidates();
+        // A blocked login keeps its connection slot even after we disconnect.
+        let blocked = self.databases_with_blocked_login();
+        candidates.retain(|name| !blocked.contains(name));
+        let mut first_error = (!blocked.is_empty()).then_some(Error::LoginBlocked);
+        for name in candidates {
+            match self.connect_to(&name, statement_limit).await {
+                Err(error) if error.sql_state().is_some_and(is_about_database) => {
+                    first_error.get_or_insert(error);
+                }
+                result => return result,
+            }
+        }
+        Err(first_error.unwrap_or(Error::LoginBlocked))
+    }
+
+    fn databases_with_blocked_login(&self) -> Vec<String> {
+        let mut databases = lock(&self.inner.databases);
+        let Some(postmaster) = databases.blocked_postmaster else {
+            return Vec::new();
+        };
+        let blocked = processes::blocked_logins(postmaster, &self.options().superuser);
+        if blocked.is_empty() {
+            databases.blocked_postmaster = None;
+        }
+        blocked
+    }
+
+    /// Whether a long-lived session should reconnect to a better database.
+    pub(super) fn should_move(&self, session: &Session) -> bool {
+        let databases = lock(&self.inner.databases);
+        let best = databases
+            .usable
+            .iter()
+            .find(|name| !databases.is_vacated(name));
+        best.is_some_and(|best| best != session.database())
+    }
+
+    /// Moves the daemon's session if its database is closed or needed by a user's command.
+    ///
+    /// # Errors
+    /// The server did not answer.
+    pub async fn review_databases(&self) -> Result<(), Error> {
+        let session = self.session().await?;
+        let limit = self.limits().statement;
+        let rows = session.query(limit, USABLE, &[]).await?;
+        let is_wanted: bool = session.query_one(limit, IS_WANTED, &[]).await?.get(0);
+        let before = self.maintenance_database();
+        {
+            let mut databases = lock(&self.inner.databases);
+            databases.usable = rows.iter().map(|row| row.get::<_, Text>(0).0).collect();
+            if is_wanted {
+                databases.vacated = Some((session.database().to_owned(), Instant::now()));
+            }
+            databases.missing_since = match databases.maintenance() {
+                Some(_) => None,
+                None => databases.missing_since.or(Some(Instant::now())),
+            };
+        }
+        if self.should_move(&session) {
+            self.replace_session().await?;
+        }
+        if self.maintenance_database() != before && self.copies_logical_slots() {
+            self.edit_config(|_| {}).await?;
+        }
+        Ok(())
+    }
+
+    /// On a primary: creates the database `clusterd` if [`Postgres::review_databases`] found it necessary.
+    ///
+    /// # Errors
+    /// The server could not create it.
+    pub async fn ensure_maintenance_database(&self) -> Result<(), Error> {
+        let missing_since = lock(&self.inner.databases).missing_since;
+        if missing_since.is_none_or(|since| since.elapsed() < CREATE_AFTER) {
+            return Ok(());
+        }
+        lock(&self.inner.databases).missing_since = None;
+        let session = self.connect_with(CREATE_LIMIT).await?;
+        let create = format!("CREATE DATABASE {FALLBACK} TEMPLATE template0");
+        session.batch(CREATE_LIMIT, &create).await?;
+        tracing::warn!("database {DEFAULT} is unavailable; created database {FALLBACK}");
+        let revoke = format!("REVOKE ALL ON DATABASE {FALLBACK} FROM PUBLIC");
+        session.batch(CREATE_LIMIT, &revoke).await
+    }
+
+    pub(super) fn maintenance_database(&self) -> &'static str {
+        lock(&self.inner.databases).maintenance().unwrap_or(DEFAULT)
+    }
+
+    /// The value of `primary_conninfo` for an upstream.
+    pub fn primary_conninfo(&self, upstream: &Upstream) -> String {
+        let conninfo = conninfo::streaming(self.options(), upstream);
+        let database = self.maintenance_database();
+        // Any change restarts the WAL receiver, and only slot synchronization uses the database.
+        if database == DEFAULT || !self.copies_logical_slots() {
+            return conninfo;
+        }
+        format!("{conninfo} dbname={}", conninfo::quote_value(database))
+    }
+}
+
+/// The database is missing or closed, or this host lacks its locale or encoding conversion.
+fn is_about_database(state: &SqlState) -> bool {
+    [
+        SqlState::INVALID_CATALOG_NAME,
+        SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+        SqlState::INVALID_PARAMETER_VALUE,
+        SqlState::FEATURE_NOT_SUPPORTED,
+    ]
+    .contains(state)
+}

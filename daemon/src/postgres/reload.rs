@@ -1,0 +1,141 @@
+//! Writes the configuration and waits until the server has reloaded it, with or without SQL.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::access::beside;
+use super::options::{ConfigInputs, Gate};
+use super::supervisor::ServerProcess;
+use super::{Error, Postgres, lock, processes, sql};
+
+const POLL: Duration = Duration::from_millis(2);
+
+impl Postgres {
+    /// When the server last read its files, in microseconds.
+    pub(super) async fn config_loaded(&self) -> Result<i64, Error> {
+        let session = self.session().await?;
+        let limit = self.limits().statement;
+        let row = session.query_one(limit, sql::CONFIG_LOADED, &[]).await?;
+        Ok(row.get(0))
+    }
+
+    /// Asks the server to read its files again, and waits until it has: later than at `before`. The caller has
+    /// the turn, so nobody else's reload is taken for this one.
+    ///
+    /// The postmaster reads them before any of its children does, so a session of ours that shows a
+    /// newer load time proves that hba is in force as well.
+    pub(super) async fn reload_after(&self, before: i64) -> Result<(), Error> {
+        let limit = self.limits().statement;
+        let session = self.session().await?;
+        self.supervisor().reload().await?;
+        let begin = Instant::now();
+        loop {
+            let row = session.query_one(limit, sql::CONFIG_LOADED, &[]).await?;
+            if row.get::<_, i64>(0) > before {
+                return Ok(());
+            }
+            if begin.elapsed() > limit {
+                return Err(Error::TimedOut {
+                    what: "reloading",
+                    limit,
+                });
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Writes the files and, if the server runs, reloads them.
+    pub async fn apply_config(&self, inputs: &ConfigInputs) -> Result<(), Error> {
+        let _turn = self.inner.change.lock().await;
+        self.apply_config_in_turn(inputs).await
+    }
+
+    pub(super) async fn apply_config_in_turn(&self, inputs: &ConfigInputs) -> Result<(), Error> {
+        // Until the server has read it, a gate just opened on disk is not open. After a failure it stays
+        // so: nobody knows what the server has read.
+        if inputs.gate == Gate::Open && self.inputs().gate == Gate::Closed {
+            self.inner.is_opening.store(true, Ordering::Release);
+        }
+        if inputs.upstream != self.inputs().upstream {
+            *lock(&self.inner.upstream_loaded) = None;
+        }
+        let (postgres, wanted) = (self.clone(), inputs.clone());
+        let writing = beside(move || postgres.write_config(&wanted));
+        let (written, process) = tokio::join!(writing, self.process());
+        written?;
+        if let ServerProcess::Running { pid, .. } = process? {
+            let reloaded = self.reload_with_sql(inputs).await;
+            let is_unverified = reloaded.is_err();
+            match reloaded.map_err(|error| self.explain_timeout(pid, error)) {
+                Err(error) if error.is_refusal() || error.is_disconnect() => {
+                    self.reload_without_sql(pid).await?
+                }
+                reloaded => reloaded?,
+            }
+            self.inner
+                .is_reload_unverified
+                .store(is_unverified, Ordering::Release);
+            // Only `detach` can establish that there is no upstream any more.
+            if inputs.upstream.is_some() {
+                self.note_upstream_loaded(pid);
+            }
+        }
+        self.inner.is_opening.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// Records that this postmaster uses the configured upstream, or lack of one.
+    pub(super) fn note_upstream_loaded(&self, postmaster: i32) {
+        *lock(&self.inner.upstream_loaded) = Some((postmaster, Instant::now()));
+    }
+
+    /// When that was recorded, unless the upstream has changed since.
+    pub(super) fn upstream_loaded_at(&self, postmaster: i32) -> Option<Instant> {
+        let (pid, at) = (*lock(&self.inner.upstream_loaded))?;
+        (pid == postmaster).then_some(at)
+    }
+
+    /// Whether the gate is open on disk but perhaps not yet in the server.
+    pub(super) fn is_opening(&self) -> bool {
+        self.inner.is_opening.load(Ordering::Acquire)
+    }
+
+    async fn reload_with_sql(&self, inputs: &ConfigInputs) -> Result<(), Error> {
+        let before = self.config_loaded().await?;
+        self.replace_bad_lines(inputs).await?;
+        self.reload_after(before).await
+    }
+
+    /// The postmaster rereads its files and signals its children before it sleeps again.
+    async fn reload_without_sql(&self, postmaster: i32) -> Result<(), Error> {
+        let limit = self.limits().statement;
+        self.supervisor().reload().await?;
+        let begin = Instant::now();
+        while !processes::has_handled_sighup(postmaster) {
+            if begin.elapsed() > limit {
+                return Err(Error::TimedOut {
+                    what: "reloading",
+                    limit,
+                });
+            }
+            if !matches!(self.process().await?, ServerProcess::Running { .. }) {
+                break;
+            }
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Repeats a reload that was done without SQL, so that its hba lines are validated.
+    ///
+    /// # Errors
+    /// The reload failed.
+    pub async fn verify_reload(&self) -> Result<(), Error> {
+        if self.inner.is_reload_unverified.load(Ordering::Acquire) {
+            self.edit_config(|_| {}).await?;
+        }
+        Ok(())
+    }
+}

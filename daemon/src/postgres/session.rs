@@ -1,0 +1,245 @@
+//! The daemon's sessions, isolated from the defaults of the cluster, its databases and its roles.
+//!
+//! All sessions are over the Unix socket, with `synchronous_commit = local`: with a fence name in
+//! force a session of ours would otherwise wait for ever (DESIGN 5.9). Every call has a limit.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tokio_postgres::types::{FromSql, ToSql, Type};
+use tokio_postgres::{Client, Config, NoTls, Row, Statement};
+
+use super::sql::{HAND_OVER, OWN_PID};
+use super::{Error, Major, Postgres, lock};
+
+/// Settings that any role may choose, in every supported version. Options in the startup packet
+/// take precedence over configuration files, `ALTER DATABASE` and `ALTER ROLE`.
+pub(super) const USER_OPTIONS: &str = "\
+-c role=none -c search_path=pg_catalog -c local_preload_libraries= \
+-c default_transaction_isolation=read\\ committed -c default_transaction_read_only=off \
+-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
+-c synchronous_commit=local -c standard_conforming_strings=on";
+
+/// The startup options of a superuser session.
+pub(super) fn superuser_options(major: Major, statement_limit: Duration) -> String {
+    let mut options = format!(
+        "{USER_OPTIONS} -c statement_timeout={} -c lock_timeout=2000 \
+         -c session_preload_libraries= -c exit_on_error=off -c lc_messages=C -c DateStyle=ISO \
+         -c quote_all_identifiers=off -c jit=off -c max_parallel_workers_per_gather=0 \
+         -c temp_file_limit=-1 -c client_min_messages=error -c log_statement=none \
+         -c log_duration=off -c log_min_duration_statement=-1 -c log_min_duration_sample=-1 \
+         -c log_transaction_sample_rate=0",
+        statement_limit.as_millis()
+    );
+    for (name, value) in major.session_overrides() {
+        options += &format!(" -c {name}={value}");
+    }
+    options
+}
+
+/// A text column that need not be UTF-8: the names of roles and databases are stored in the
+/// encoding of the database from which they were created.
+pub(super) struct Text(pub String);
+
+impl FromSql<'_> for Text {
+    fn from_sql(_: &Type, raw: &[u8]) -> Result<Self, Box<dyn std::error::Error + Sync + Send>> {
+        Ok(Text(String::from_utf8_lossy(raw).into_owned()))
+    }
+
+    fn accepts(kind: &Type) -> bool {
+        <String as FromSql>::accepts(kind)
+    }
+}
+
+/// One session. Dropping it ends it.
+pub(super) struct Session {
+    client: Client,
+    database: String,
+    /// Statements the server has parsed and planned already: the same few are asked many times a
+    /// second.
+    prepared: Mutex<HashMap<String, Statement>>,
+    driver: tokio::task::JoinHandle<()>,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
+}
+
+impl Session {
+    /// Connects within `limit`.
+    pub async fn open(config: &Config, limit: Duration) -> Result<Session, Error> {
+        let (client, connection) = timeout(limit, config.connect(NoTls))
+            .await
+            .map_err(|_| Error::SqlTimedOut { limit })?
+            .map_err(|source| Error::Sql {
+                source: Box::new(source),
+            })?;
+        let driver = tokio::spawn(async move {
+            // An error here ends the session; whoever uses it next sees it closed.
+            let _ = connection.await;
+        });
+        Ok(Session {
+            client,
+            database: config.get_dbname().unwrap_or_default().to_owned(),
+            prepared: Mutex::default(),
+            driver,
+        })
+    }
+
+    /// The database it is connected to.
+    pub fn database(&self) -> &str {
+        &self.database
+    }
+
+    /// Whether the server or the socket has gone.
+    pub fn is_closed(&self) -> bool {
+        self.client.is_closed()
+    }
+
+    /// Runs one statement and returns its rows.
+    pub async fn query(
+        &self,
+        limit: Duration,
+        statement: &str,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, Error> {
+        let asked = async {
+            let prepared = self.prepared(statement).await?;
+            self.client.query(&prepared, parameters).await
+        };
+        timeout(limit, asked)
+            .await
+            .map_err(|_| Error::SqlTimedOut { limit })?
+            .map_err(|source| Error::Sql {
+                source: Box::new(source),
+            })
+    }
+
+    async fn prepared(&self, text: &str) -> Result<Statement, tokio_postgres::Error> {
+        let known = lock(&self.prepared).get(text).cloned();
+        if let Some(statement) = known {
+            return Ok(statement);
+        }
+        let statement = self.client.prepare(text).await?;
+        lock(&self.prepared).insert(text.to_owned(), statement.clone());
+        Ok(statement)
+    }
+
+    /// Has statements parsed that will be run later; those that are known already cost nothing.
+    pub async fn prepare(&self, limit: Duration, statements: &[&str]) -> Result<(), Error> {
+        for statement in statements {
+            timeout(limit, self.prepared(statement))
+                .await
+                .map_err(|_| Error::SqlTimedOut { limit })?
+                .map_err(|source| Error::Sql {
+                    source: Box::new(source),
+                })?;
+        }
+        Ok(())
+    }
+
+    /// Runs one statement that returns one row.
+    pub async fn query_one(
+        &self,
+        limit: Duration,
+        statement: &str,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Row, Error> {
+        let mut rows = self.query(limit, statement, parameters).await?;
+        rows.pop().ok_or(Error::NoRow)
+    }
+
+    /// Runs statements without parameters.
+    pub async fn batch(&self, limit: Duration, statements: &str) -> Result<(), Error> {
+        timeout(limit, self.client.batch_execute(statements))
+            .await
+            .map_err(|_| Error::SqlTimedOut { limit })?
+            .map_err(|source| Error::Sql {
+                source: Box::new(source),
+            })
+    }
+}
+
+impl Postgres {
+    /// Has the server parse and plan now what a hand-over will ask of it. Again it costs nothing, as long as the
+    /// session lives.
+    pub async fn prepare_hand_over(&self) -> Result<(), Error> {
+        let session = self.session().await?;
+        session.prepare(self.limits().statement, HAND_OVER).await
+    }
+
+    /// Opens a session as superuser.
+    pub(super) async fn connect(&self) -> Result<Session, Error> {
+        self.connect_with(Duration::from_secs(10)).await
+    }
+
+    /// Opens a session in a database; `statement_limit` is enforced by the server as well.
+    pub(super) async fn connect_to(
+        &self,
+        database: &str,
+        statement_limit: Duration,
+    ) -> Result<Session, Error> {
+        let options = self.options();
+        let limit = self.limits().connect;
+        let mut config = Config::new();
+        config
+            .host_path(&options.socket_dir)
+            .port(options.port)
+            .user(&options.superuser)
+            .dbname(database)
+            .application_name("clusterd")
+            .connect_timeout(limit)
+            .options(superuser_options(self.major(), statement_limit));
+        Session::open(&config, limit).await
+    }
+
+    /// The kept session, opened again if it was lost.
+    pub(super) async fn session(&self) -> Result<Arc<Session>, Error> {
+        let mut kept = self.kept_session().lock().await;
+        if let Some(session) = kept.as_ref()
+            && !session.is_closed()
+        {
+            return Ok(Arc::clone(session));
+        }
+        let session = Arc::new(self.connect().await?);
+        *kept = Some(Arc::clone(&session));
+        drop(kept);
+        self.set_up_kept(&session).await?;
+        Ok(session)
+    }
+
+    /// Replaces the kept session. The old one stays if no connection slot is free.
+    pub(super) async fn replace_session(&self) -> Result<(), Error> {
+        let session = Arc::new(self.connect().await?);
+        self.set_up_kept(&session).await?;
+        *self.kept_session().lock().await = Some(session);
+        Ok(())
+    }
+
+    async fn set_up_kept(&self, session: &Session) -> Result<(), Error> {
+        let limit = self.limits().connect;
+        // Well below the limit of an observation, so that a catalog lock is an error, not a hang.
+        session.batch(limit, "SET lock_timeout = 50").await?;
+        // On a busy host every answer would cost a turn behind all other sessions.
+        let row = session.query_one(limit, OWN_PID, &[]).await?;
+        self.supervisor().hasten(row.get(0)).await;
+        Ok(())
+    }
+
+    /// A new session, or the kept one if the server refuses more.
+    pub(super) async fn new_or_kept_session(&self) -> Result<Arc<Session>, Error> {
+        match self.connect().await {
+            Err(error) if error.is_refusal() => self.session().await,
+            connected => connected.map(Arc::new),
+        }
+    }
+
+    /// Forgets the kept session.
+    pub(super) async fn drop_session(&self) {
+        *self.kept_session().lock().await = None;
+    }
+}

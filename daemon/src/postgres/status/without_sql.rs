@@ -1,0 +1,356 @@
+//! Observes a server that refuses SQL, from its files and processes.
+//!
+//! Hot standby can stay closed until a primary writes more WAL, for example after a checkpoint
+//! during a transaction with more than 64 subtransactions. Such a server can still be sealed,
+//! attached and promoted. Positions reported here are lower bounds unless `at_end_of_wal` is set.
+//!
+//! The end of WAL comes from the WAL itself. The state of the startup process only decides when to
+//! act: a promotion replays everything on disk, and its fork position is verified afterwards.
+
+use std::time::Duration;
+
+use cluster_core::decide::member::UNRESPONSIVE_LIMIT;
+use cluster_core::model::postgres::{Follows, Primary, Receiver, Standby};
+use cluster_core::model::{Epoch, Lsn, PostgresStatus, TimelineId};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::{Observer, milliseconds};
+use crate::postgres::control_data::ControlData;
+use crate::postgres::data_dir::is_placeholder;
+use crate::postgres::processes::{self, Replay};
+use crate::postgres::{Error, Postgres, durable_file};
+
+/// An ordinary start opens hot standby within this time after replay has caught up.
+const HOT_STANDBY_GRACE: Duration = Duration::from_secs(1);
+
+/// The parts of `postmaster.pid` that are used here. Source: `pidfile.h`.
+pub(super) struct PidFile {
+    started_unix_ms: u64,
+    /// The postmaster accepts connections.
+    is_ready: bool,
+    /// The postmaster is shutting down.
+    pub is_stopping: bool,
+}
+
+impl PidFile {
+    /// `None` if the file is incomplete or belongs to another postmaster.
+    fn parse(text: &str, postmaster: i32) -> Option<PidFile> {
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        let [pid, _, started, _, _, _, _, status, ..] = lines[..] else {
+            return None;
+        };
+        (pid.parse() == Ok(postmaster)).then_some(PidFile {
+            started_unix_ms: started.parse::<u64>().ok()?.checked_mul(1000)?,
+            is_ready: status == "ready",
+            is_stopping: status == "stopping",
+        })
+    }
+}
+
+/// What is known about one postmaster since it last answered a query.
+#[derive(Default)]
+pub(super) struct Evidence {
+    postmaster: i32,
+    /// The exact start time; `postmaster.pid` has only seconds.
+    started_unix_ms: Option<u64>,
+    /// The highest position known to be replayed or, on a primary, flushed.
+    reached: Lsn,
+    caught_up_at: Option<Instant>,
+    is_consistent: bool,
+    scan: Scan,
+    /// A backend that waits for a synchronous standby, its title, and since when.
+    waiting_commit: Option<((i32, String), Instant)>,
+}
+
+impl Evidence {
+    /// Starts from a status that was obtained with SQL.
+    pub fn from_query(postmaster: i32, status: &PostgresStatus) -> Evidence {
+        let (started_unix_ms, reached) = match status {
+            PostgresStatus::Primary(primary) => (primary.started_unix_ms, primary.flushed),
+            PostgresStatus::Standby(standby) => (standby.started_unix_ms, standby.replayed),
+            _ => return Evidence::default(),
+        };
+        Evidence {
+            postmaster,
+            started_unix_ms: Some(started_unix_ms),
+            reached,
+            ..Evidence::default()
+        }
+    }
+
+    /// How long one commit has been waiting for a synchronous standby.
+    fn commit_wait(&mut self) -> Duration {
+        let waiting = processes::waiting_commits(self.postmaster);
+        let known = self
+            .waiting_commit
+            .take()
+            .filter(|(commit, _)| waiting.contains(commit));
+        self.waiting_commit = known.or_else(|| Some((waiting.first()?.clone(), Instant::now())));
+        self.waiting_commit
+            .as_ref()
+            .map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    }
+}
+
+/// A search for the end of WAL. It runs in the background because it may read gigabytes.
+#[derive(Default)]
+struct Scan {
+    /// The result holds for this [`Postgres::upstream_loaded_at`] and this segment under replay.
+    valid_for: (Option<Instant>, String),
+    task: JoinSet<Result<(TimelineId, Lsn), Error>>,
+    end: Option<(TimelineId, Lsn)>,
+    is_replayed: bool,
+    failed_at: Option<Instant>,
+}
+
+impl Scan {
+    /// A failed scan is repeated after this time.
+    const RETRY: Duration = Duration::from_secs(5);
+
+    fn poll(&mut self, postgres: &Postgres, control: &ControlData) {
+        match self.task.try_join_next() {
+            Some(Ok(Ok(end))) => self.end = Some(end),
+            Some(Ok(Err(error))) => {
+                tracing::warn!(%error, "the end of WAL is unknown");
+                self.failed_at = Some(Instant::now());
+            }
+            Some(Err(_panic)) => self.failed_at = Some(Instant::now()),
+            None => {}
+        }
+        let is_due = self.failed_at.is_none_or(|at| at.elapsed() > Self::RETRY);
+        if self.end.is_none() && self.task.is_empty() && is_due {
+            let postgres = postgres.clone();
+            let (timeline, from) = (control.checkpoint_timeline, control.checkpoint);
+            self.task
+                .spawn(async move { postgres.end_of_wal_after(timeline, from, None).await });
+        }
+    }
+}
+
+impl Postgres {
+    pub(super) async fn pid_file(&self, postmaster: i32) -> Option<PidFile> {
+        let read =
+            |postgres: &Postgres| durable_file::read_lossy(&postgres.data_path("postmaster.pid"));
+        let text = self.on_disk(read).await.ok()?.ok()??;
+        PidFile::parse(&text, postmaster)
+    }
+
+    /// Whether the server has left recovery. After a crash the control file alone would mislead.
+    pub(super) async fn is_in_production(&self, file: &PidFile) -> Result<bool, Error> {
+        Ok(file.is_ready && self.control_data().await?.state == "in production")
+    }
+
+    /// The status of a server that refuses SQL; `None` until recovery is consistent.
+    pub(super) async fn observe_without_sql(
+        &self,
+        observer: &mut Observer,
+        postmaster: i32,
+        file: &PidFile,
+    ) -> Result<Option<PostgresStatus>, Error> {
+        if observer.evidence.postmaster != postmaster {
+            observer.evidence = Evidence {
+                postmaster,
+                ..Evidence::default()
+            };
+        }
+        let evidence = &mut observer.evidence;
+        evidence.is_consistent |= file.is_ready;
+        if !evidence.is_consistent {
+            let startup = processes::startup(postmaster);
+            if startup.is_some_and(|startup| startup.replay != Replay::Busy) {
+                evidence.caught_up_at.get_or_insert_with(Instant::now);
+            }
+            if evidence
+                .caught_up_at
+                .is_none_or(|at| at.elapsed() < HOT_STANDBY_GRACE)
+            {
+                return Ok(None);
+            }
+        }
+        let started = evidence.started_unix_ms.unwrap_or(file.started_unix_ms);
+        if self.is_in_production(file).await? {
+            return self.primary_from_files(observer, started).await.map(Some);
+        }
+        let control = self.control_data().await?;
+        if control.state != "in archive recovery" || control.backup_end_required {
+            return Ok(None);
+        }
+        let standby = self.standby_from_files(observer, &control, started).await?;
+        Ok(standby.map(PostgresStatus::Standby))
+    }
+
+    async fn standby_from_files(
+        &self,
+        observer: &mut Observer,
+        control: &ControlData,
+        started_unix_ms: u64,
+    ) -> Result<Option<Standby>, Error> {
+        let evidence = &mut observer.evidence;
+        let postmaster = evidence.postmaster;
+        let Some(startup) = processes::startup(postmaster) else {
+            return Ok(None);
+        };
+        let inputs = self.inputs();
+        let loaded_at = self.upstream_loaded_at(postmaster);
+        let receiver = processes::receiver(postmaster);
+        let received = receiver.and_then(processes::streaming_position);
+        let follows = self.follows_by_config(loaded_at.is_some(), received.is_some());
+        let is_sealed = follows.is_none() && receiver.is_none();
+
+        let scan = &mut evidence.scan;
+        let valid_for = (loaded_at, startup.segment);
+        let may_grow = received.is_some() || (follows.is_none() && receiver.is_some());
+        if may_grow || scan.valid_for != valid_for {
+            *scan = Scan {
+                valid_for,
+                ..Scan::default()
+            };
+        } else if startup.replay != Replay::Busy {
+            scan.poll(self, control);
+            scan.is_replayed |= startup.replay == Replay::WaitsForWal;
+        }
+        // WAL that ends before a position that was already replayed has no trustworthy end.
+        let least = control
+            .min_recovery_end
+            .max(control.checkpoint)
+            .max(evidence.reached);
+        let on_disk = scan
+            .end
+            .filter(|(_, end)| *end >= least && *end > control.checkpoint);
+        let replayed_end = on_disk.filter(|_| scan.is_replayed);
+        evidence.is_consistent |= on_disk.is_some() || received >= Some(least);
+        if !evidence.is_consistent {
+            return Ok(None);
+        }
+
+        let (timeline, replayed) = match replayed_end {
+            Some(end) => end,
+            None => {
+                let end = received.unwrap_or(least).max(least);
+                (self.recovery_timeline(observer, None, end).await?, least)
+            }
+        };
+        let receiver = receiver.map(|pid| Receiver {
+            pid,
+            is_streaming: received.is_some(),
+            timeline,
+            flushed: received.unwrap_or(Lsn::ZERO),
+            latest_end: received.unwrap_or(Lsn::ZERO),
+        });
+        let streams_from = inputs
+            .upstream
+            .as_ref()
+            .filter(|upstream| !upstream.only_named);
+        let conninfo = streams_from.map(|upstream| self.primary_conninfo(upstream));
+        Ok(Some(Standby {
+            timeline,
+            received,
+            replayed,
+            replay_delay_ms: None,
+            replayed_at_unix_ms: None,
+            replay_paused: false,
+            replay_is_held: is_sealed
+                && replayed_end.is_none()
+                && startup.replay == Replay::Blocked,
+            has_too_little: false,
+            is_out_of_wal: replayed_end.is_some(),
+            at_end_of_wal: is_sealed && replayed_end.is_some(),
+            follows,
+            unattached_for_ms: observer
+                .unattached_for_ms(&conninfo.unwrap_or_default(), receiver.as_ref()),
+            archive_silent_for_ms: observer
+                .archive_silent_for_ms(inputs.restore_command.is_some(), replayed),
+            lives_on_archive: inputs.upstream.is_some() && streams_from.is_none(),
+            has_frozen_receiver: receiver
+                .as_ref()
+                .is_some_and(|receiver| processes::is_frozen(receiver.pid)),
+            receiver,
+            started_unix_ms,
+        }))
+    }
+
+    /// The upstream in force. If the server may still use an older configuration, the result is an
+    /// upstream of no epoch, which makes the member detach before anything else.
+    fn follows_by_config(&self, is_loaded: bool, is_streaming: bool) -> Option<Follows> {
+        let inputs = self.inputs();
+        match inputs.upstream {
+            Some(upstream) if is_loaded || is_streaming => Some(Follows {
+                member: upstream.member,
+                epoch: upstream.epoch,
+            }),
+            None if is_loaded && inputs.restore_command.is_none() => None,
+            Some(_) | None => Some(Follows {
+                member: self.options().member.clone(),
+                epoch: Epoch::NONE,
+            }),
+        }
+    }
+
+    async fn primary_from_files(
+        &self,
+        observer: &mut Observer,
+        started_unix_ms: u64,
+    ) -> Result<PostgresStatus, Error> {
+        // Replacing a lost synchronous standby needs SQL. Here a new epoch does help.
+        let commit_wait = observer.evidence.commit_wait();
+        if commit_wait >= UNRESPONSIVE_LIMIT {
+            return Ok(PostgresStatus::Unresponsive {
+                for_ms: milliseconds(commit_wait),
+                was_primary: true,
+            });
+        }
+        let control = self.control_data().await?;
+        let files = self.on_disk(|postgres| {
+            (
+                postgres.histories(),
+                postgres.hba_is_open(),
+                postgres.has_standby_signal(),
+            )
+        });
+        let (histories, is_open, has_signal) = files.await?;
+        // The control file shows a new timeline only after the first checkpoint.
+        let timeline = histories?
+            .iter()
+            .filter(|(_, text)| !is_placeholder(text))
+            .map(|(timeline, _)| *timeline)
+            .fold(control.checkpoint_timeline, TimelineId::max);
+        let fork = self.fork_known(observer, timeline).await?;
+        let evidence = &mut observer.evidence;
+        let bounds = [
+            Some(control.checkpoint),
+            fork,
+            processes::highest_sent(evidence.postmaster),
+        ];
+        evidence.reached = bounds
+            .into_iter()
+            .flatten()
+            .fold(evidence.reached, Lsn::max);
+        Ok(PostgresStatus::Primary(Primary {
+            timeline,
+            flushed: evidence.reached,
+            fork,
+            is_open: is_open && !self.is_opening(),
+            has_signal,
+            sync_names: self.inputs().sync_names,
+            senders: Vec::new(),
+            prepared_transactions: 0,
+            oldest_transaction_ms: 0,
+            oldest_wal: self.oldest_wal(observer).await?,
+            started_unix_ms,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_or_incomplete_pid_file_is_ignored() {
+        let text = "41\n/data\n1700000000\n5432\n/run\n\n  1  2\nready   \n";
+        assert!(PidFile::parse(text, 41).is_some_and(|file| file.is_ready));
+        assert!(PidFile::parse(text, 42).is_none());
+        assert!(PidFile::parse("41\n/data\n1700000000\n", 41).is_none());
+    }
+}
