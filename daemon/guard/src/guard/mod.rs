@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use nix::sys::signalfd::SignalFd;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{WaitOptions, wait};
+use rustix::process::{WaitId, WaitIdOptions, WaitOptions, wait, waitid};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
@@ -37,6 +37,9 @@ use crate::watchdog::Watchdog;
 
 /// Pause between two strikes: short against K_hard, long enough not to starve the dying.
 const STRIKE_PAUSE: Duration = Duration::from_millis(1);
+
+/// Time for PostgreSQL's log collector to write the postmaster's last messages, which explain a failed start.
+const DRAIN_NS: u64 = 300_000_000;
 
 /// What the system granted this guard; fixed at its start.
 #[derive(Debug, Clone)]
@@ -81,6 +84,8 @@ pub struct Guard {
     pub(crate) watchdog: Watchdog,
     pub(crate) server: Option<Server>,
     ending_since: Option<u64>,
+    /// A set whose log collector may still be writing, and when it is killed regardless.
+    draining: Option<(u64, u64)>,
     signals: SignalFd,
     timer: OwnedFd,
 }
@@ -130,6 +135,7 @@ impl Guard {
             watchdog,
             server: None,
             ending_since: None,
+            draining: None,
             signals,
             timer,
         })
@@ -161,12 +167,13 @@ impl Guard {
                 (Some(killing), _) if killing.is_told => Some(STRIKE_PAUSE * 5),
                 (Some(_), _) => Some(STRIKE_PAUSE),
                 (None, Some(_)) => Some(STRIKE_PAUSE * 10),
-                (None, None) => None,
+                (None, None) => self.draining.map(|_| STRIKE_PAUSE * 10),
             };
             self.wait_for(pause);
             self.check_deadline();
             self.read_signals();
             self.reap();
+            self.finish_draining();
             self.serve();
         }
     }
@@ -285,6 +292,22 @@ impl Guard {
         }
     }
 
+    /// Ends the set once the log collector has exited, or its time is up.
+    fn finish_draining(&mut self) {
+        let Some((set_id, until_ns)) = self.draining else {
+            return;
+        };
+        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let has_children = waitid(WaitId::All, peek).is_ok();
+        if has_children && clock::boottime_ns() < until_ns {
+            return;
+        }
+        self.draining = None;
+        if self.set.as_ref().is_some_and(|set| set.id == set_id) {
+            self.begin_kill(Cause::PostmasterExited, Scope::Everything);
+        }
+    }
+
     /// The children of a postmaster must not outlive it: a computing one goes on committing.
     fn note_postmaster_exit(&mut self, pid: i32, exit: Exit, at_ns: u64) {
         let Some(set) = &mut self.set else { return };
@@ -295,6 +318,11 @@ impl Guard {
         {
             self.burnt.burn(armed.epoch);
         }
+        // No child can commit after a clean shutdown, or in a set that was never armed.
+        let may_drain = matches!(
+            (exit, set.armed),
+            (Exit::Code(0), _) | (Exit::Code(_), None)
+        );
         let ended = PostmasterExit {
             set_id: set.id,
             pid,
@@ -304,7 +332,11 @@ impl Guard {
         self.last_exit = Some(ended);
         self.publish(&Event::PostmasterExited(ended));
         if self.killing.is_none() && !mutants::is_on(Mutant::PostmasterOnly) {
-            self.begin_kill(Cause::PostmasterExited, Scope::Everything);
+            if may_drain {
+                self.draining = Some((ended.set_id, at_ns + DRAIN_NS));
+            } else {
+                self.begin_kill(Cause::PostmasterExited, Scope::Everything);
+            }
         } else if let Some(killing) = &mut self.killing {
             killing.widen(Scope::Everything, Some(ended.set_id), self.groups.as_ref());
         }
