@@ -2,13 +2,41 @@
 
 use std::path::Path;
 
+use crate::Error;
+
+/// Present in the root of a new file system.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// False for a `lost+found` that is empty, or unreadable and left to [`remove_lost_and_found`].
+pub fn is_content(entry: &std::io::Result<std::fs::DirEntry>) -> bool {
+    let Ok(entry) = entry else { return true };
+    entry.file_name() != LOST_AND_FOUND
+        || entry
+            .path()
+            .read_dir()
+            .is_ok_and(|mut files| files.next().is_some())
+}
+
+/// Removes `lost+found`, which PostgreSQL's tools cannot read. Fails if it holds recovered files.
+pub fn remove_lost_and_found(folder: &Path) -> Result<(), Error> {
+    let path = folder.join(LOST_AND_FOUND);
+    match std::fs::remove_dir(&path) {
+        Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(Error::File {
+            verb: "remove",
+            path,
+            source,
+        }),
+        _ => Ok(()),
+    }
+}
+
 /// Empties a folder. It may be a mount point, and stays.
 pub fn clear(folder: &Path) -> std::io::Result<()> {
     let entries = match std::fs::read_dir(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
-    for entry in entries {
+    for entry in entries.filter(is_content) {
         let entry = entry?;
         match entry.file_type()?.is_dir() {
             true => std::fs::remove_dir_all(entry.path())?,

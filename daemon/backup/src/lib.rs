@@ -15,6 +15,7 @@ pub mod copy;
 mod credentials;
 mod error;
 mod flush;
+pub mod folders;
 pub mod holds;
 pub mod keys;
 pub mod lineage;

@@ -8,7 +8,6 @@ mod confined;
 mod copy_command;
 mod counts;
 mod fetch_command;
-mod folders;
 mod key;
 mod member_flags;
 mod prune_command;

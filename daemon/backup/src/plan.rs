@@ -272,7 +272,7 @@ pub(crate) fn is_before(backup: &Manifest, target: &Target, place: Option<Lsn>) 
 
 fn require_empty(into: &Path) -> Result<(), Error> {
     match std::fs::read_dir(into) {
-        Ok(mut entries) => match entries.next() {
+        Ok(mut entries) => match entries.find(crate::folders::is_content) {
             None => Ok(()),
             Some(_) => Err(Error::Refused(format!(
                 "{} is not empty: nothing is restored over something else",

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use cluster_backup::folders::{bytes_below, clear};
 use cluster_backup::rebuilt::{Planned, Rebuilt, Said};
 use cluster_backup::restore::{self, Plan, Target, Wanted};
 use cluster_backup::tablespaces::{self, Homes};
@@ -20,7 +21,6 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-use crate::folders::{bytes_below, clear};
 use crate::member_flags::MemberFlags;
 use crate::trial::{lines, output};
 use crate::verify_command::orphaned;

@@ -31,6 +31,7 @@ const LARGE_WRITE: usize = 1 << 20;
 /// came.
 pub async fn perform(repository: &Repository, plan: &Plan, fetch: &str) -> Result<(), Error> {
     make_private(&plan.into)?;
+    crate::folders::remove_lost_and_found(&plan.into)?;
     tablespaces::make(&plan.tablespaces)?;
     match &plan.combine {
         None => match repository.stanza() {

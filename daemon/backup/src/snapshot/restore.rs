@@ -63,6 +63,7 @@ pub fn restore(wanted: &Restore<'_>, tell: impl FnOnce(&Document)) -> Result<Res
     }
     // The keys are the right ones before the first byte is written.
     let settings = settings(wanted.file, &document, &identities)?;
+    crate::folders::remove_lost_and_found(wanted.into)?;
     tell(&document);
     let folders = places.values().map(PathBuf::as_path).chain([wanted.into]);
     let folders: Vec<(&Path, bool)> = folders.map(|it| (it, it.exists())).collect();
@@ -99,7 +100,7 @@ fn problems(
     }
     match std::fs::read_dir(wanted.into) {
         Ok(mut entries) => {
-            if entries.next().is_some() {
+            if entries.any(|entry| crate::folders::is_content(&entry)) {
                 found.push(format!("{into} is not empty (move what is there aside)"));
             }
         }
