@@ -7,11 +7,13 @@ use std::process::ExitCode;
 use clap::Parser;
 use clusterd::anew::Anew;
 use clusterd::config::{self, Config, LogFormat};
+use clusterd::postgres::mounts;
 use clusterd::takeover::{self, Mode};
 use clusterd::telemetry::{self, Style, Telemetry};
 use clusterd::{coalesced, forget, init, runtime, startup};
 use clusterd_guard::privileges::{self, Account};
 use tokio::runtime::Handle;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 /// Raft-based PostgreSQL cluster manager: one daemon on each database host.
@@ -109,15 +111,14 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if flags.check_config {
-        println!("{} is in order", flags.config.display());
-        return ExitCode::SUCCESS;
+        return check_config(&config, &flags.config);
     }
     if flags.forget_cluster {
         return ended(forget_cluster(&config, &flags));
     }
     let wish = flags.wish();
     let ended = match wish {
-        Wish::DryRun => dry_run(&config),
+        Wish::DryRun => as_postgres_user(&config, takeover::dry_run(&config)),
         Wish::None | Wish::TakeOver { .. } => serve(config, &flags.config, wish).map(|()| true),
     };
     match ended {
@@ -126,6 +127,11 @@ fn main() -> ExitCode {
         Err(error) => {
             tracing::error!("{error:#}");
             eprintln!("clusterd: {error:#}");
+            if error.is::<takeover::RolledBack>()
+                && let Err(error) = outlive_rollback()
+            {
+                eprintln!("clusterd: could not wait for a signal: {error}");
+            }
             ExitCode::FAILURE
         }
     }
@@ -159,14 +165,64 @@ fn forget_cluster(config: &Config, flags: &Flags) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Looks at the running server as PostgreSQL's user, whom it lets in.
-fn dry_run(config: &Config) -> anyhow::Result<bool> {
+/// The file itself is valid; PostgreSQL checks the parts that are passed on to it.
+fn check_config(config: &Config, path: &Path) -> ExitCode {
+    match as_postgres_user(config, takeover::config_problems(config)) {
+        Ok(problems) if problems.is_empty() => {}
+        Ok(problems) => {
+            let path = path.to_owned();
+            eprintln!("clusterd: {}", config::Error::Invalid { path, problems });
+            return ExitCode::from(2);
+        }
+        Err(error) => eprintln!("clusterd: parameters and hba lines were not checked: {error:#}"),
+    }
+    println!("{} is in order", path.display());
+    ExitCode::SUCCESS
+}
+
+fn as_postgres_user<T>(
+    config: &Config,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     if let Some(postgres) = &config.postgres
         && nix::unistd::Uid::effective().is_root()
     {
         privileges::drop_to(&Account::of_name(&postgres.os_user)?)?;
     }
-    coalesced::runtime()?.0.block_on(takeover::dry_run(config))
+    coalesced::runtime()?.0.block_on(work)
+}
+
+/// Must run before privileges are dropped.
+fn claim_fresh_mounts(config: &Config) {
+    let Some(postgres) = &config.postgres else {
+        return;
+    };
+    let own = std::iter::once(&postgres.data_dir).chain(&postgres.wal_dir);
+    for path in own.chain(postgres.tablespace_map.values()) {
+        // The member can still vote, and reports the failure of initdb or the clone.
+        if let Err(error) = mounts::claim_if_fresh(path, &postgres.os_user) {
+            tracing::warn!(
+                error = telemetry::chain(&error),
+                "could not prepare a new file system"
+            );
+        }
+    }
+}
+
+/// After a rollback the old server is a child of this process. If it exited, systemd or a container
+/// runtime would kill that server and repeat the takeover.
+fn outlive_rollback() -> std::io::Result<()> {
+    if std::env::var_os("INVOCATION_ID").is_none() && std::os::unix::process::parent_id() != 1 {
+        return Ok(());
+    }
+    eprintln!("clusterd: idle until stopped; first restart PostgreSQL under its own service");
+    coalesced::runtime()?.0.block_on(async {
+        let mut terminate = signal(SignalKind::terminate())?;
+        tokio::select! {
+            _ = terminate.recv() => Ok(()),
+            interrupted = tokio::signal::ctrl_c() => interrupted,
+        }
+    })
 }
 
 fn serve(config: Config, path: &Path, wish: Wish) -> anyhow::Result<()> {
@@ -182,6 +238,7 @@ fn serve(config: Config, path: &Path, wish: Wish) -> anyhow::Result<()> {
         Wish::TakeOver { .. } => takeover::mode(&config)?,
         Wish::None | Wish::DryRun => Mode::Ordinary,
     };
+    claim_fresh_mounts(&config);
     let prepared = startup::prepare(&config, mode)?;
     if let Some(directory) = &config.log.directory {
         telemetry.write_files(directory, config.log.keep)?;
@@ -196,7 +253,9 @@ fn serve(config: Config, path: &Path, wish: Wish) -> anyhow::Result<()> {
     let ended = runtime.block_on(async {
         let take_over = match (mode, wish) {
             (Mode::TakeOver, Wish::TakeOver { is_confirmed }) => {
-                Some(takeover::prepare(&config, is_confirmed).await?)
+                let start_guard: takeover::StartGuard =
+                    |config| Box::pin(async move { startup::reach_guard(config).await.map(drop) });
+                Some(takeover::prepare(&config, is_confirmed, start_guard).await?)
             }
             (Mode::TakeOver | Mode::Ordinary, _) => None,
         };

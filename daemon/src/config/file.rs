@@ -27,6 +27,8 @@ pub struct File {
     pub state_dir: PathBuf,
     /// Lease and Raft times of a new cluster: `fast`, `lan` or `wan`.
     pub preset: String,
+    /// A faster preset for Raft's timers.
+    pub raft_preset: Option<String>,
     /// A group of two voters is accepted.
     pub accept_no_failover: bool,
     /// Where this member listens.
@@ -80,7 +82,7 @@ pub struct MemberTable {
 }
 
 /// `[listen]`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ListenTable {
     /// gRPC, `address:port`.
@@ -358,6 +360,7 @@ impl Default for File {
             kind: "database".to_owned(),
             state_dir: "/var/lib/clusterd".into(),
             preset: "lan".to_owned(),
+            raft_preset: None,
             accept_no_failover: false,
             listen: ListenTable::default(),
             advertise: AdvertiseTable::default(),
@@ -384,16 +387,6 @@ impl Default for MemberTable {
             name: String::new(),
             kind: "database".to_owned(),
             peer: String::new(),
-        }
-    }
-}
-
-impl Default for ListenTable {
-    fn default() -> Self {
-        Self {
-            grpc: "0.0.0.0:8009".to_owned(),
-            http: "0.0.0.0:8008".to_owned(),
-            headers: BTreeMap::new(),
         }
     }
 }

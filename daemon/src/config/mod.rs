@@ -28,6 +28,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use axum::http::HeaderMap;
+use cluster_core::model::lease::Preset;
 use cluster_core::model::{Addresses, ClusterName, MemberKind, MemberName, Settings, Tags};
 use ipnet::IpNet;
 
@@ -58,6 +59,8 @@ pub struct Config {
     pub members: Vec<ListedMember>,
     /// A group of two voters is accepted.
     pub accept_no_failover: bool,
+    /// Raft's timers use this preset if it is faster than the cluster's.
+    pub raft_preset: Option<Preset>,
     /// Where this member listens.
     pub listen: Listen,
     /// Headers of every answer over HTTP.

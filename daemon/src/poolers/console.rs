@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_core::model::address::Address;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
@@ -40,12 +41,13 @@ pub(super) struct Console {
 
 impl Console {
     pub(super) fn new(address: &str, config: &PgbouncerConfig) -> Result<Console, Error> {
-        let bad = || Error::Address(address.to_owned());
-        let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
+        let parsed: Address = address
+            .parse()
+            .map_err(|_| Error::Address(address.to_owned()))?;
         let mut login = Config::new();
         login
-            .host(host.trim_matches(['[', ']']))
-            .port(port.parse().map_err(|_| bad())?)
+            .host(parsed.host())
+            .port(parsed.port())
             .user(&config.user)
             .dbname("pgbouncer");
         if let Some(password) = &config.password {
@@ -92,8 +94,9 @@ impl Console {
                 .peekable();
             let is_there = |row: &SimpleQueryRow| {
                 let place = row.get("host").zip(row.get("port"));
-                let place = place.map(|(host, port)| format!("{host}:{port}"));
-                place.as_deref() == Some(&primary.replace(['[', ']'], ""))
+                let address =
+                    place.and_then(|(host, port)| Address::new(host, port.parse().ok()?).ok());
+                address.is_some_and(|address| primary.parse() == Ok(address))
             };
             Ok(others.peek().is_some() && others.all(is_there))
         })

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_core::model::address::Address;
 use cluster_core::model::lease::Moment;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -84,8 +85,8 @@ pub(super) fn primary_address(board: &Board, now: Moment) -> Option<String> {
 
 /// Every database that its configuration does not name itself.
 fn databases(primary: &str) -> Option<String> {
-    let (host, port) = primary.rsplit_once(':')?;
-    let host = host.trim_matches(['[', ']']);
+    let address: Address = primary.parse().ok()?;
+    let (host, port) = (address.host(), address.port());
     Some(format!(
         "; Written by clusterd: where the primary is. Edits are lost.\n[databases]\n* = host={host} port={port}\n"
     ))

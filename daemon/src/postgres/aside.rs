@@ -15,7 +15,8 @@ use cluster_core::model::tablespace::within;
 use super::data_dir::Marker;
 use super::durable_file::Owner;
 use super::lowering::Least;
-use super::swap::{is_mount_point, is_nothing, move_contents, remove_tree};
+use super::mounts::is_mount_point;
+use super::swap::{is_nothing, move_contents, remove_tree};
 use super::{Error, Postgres, durable_file, tablespaces};
 
 /// What PostgreSQL's ALTER SYSTEM has written: it belongs to the member, not to the moment that is restored.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::path::Path;
 
 use cluster_core::model::confirmation::members_named;
 use cluster_core::model::{MemberName, parameters};
@@ -15,12 +16,14 @@ use super::conninfo::{self, quote_setting};
 use super::held_replay::APPLY_DELAY;
 use super::lowering::Least;
 use super::options::{ConfigInputs, FENCE, Gate};
-use super::{Error, Postgres, durable_file, version};
+use super::parameters::conf_file::name_of;
+use super::{Error, Postgres, durable_file, logging, version};
 
 /// The passfile's name in the state directory.
 pub const PASSFILE: &str = "passfile";
 const CONFIG: &str = "postgresql.conf";
 pub(super) const HBA: &str = "pg_hba.conf";
+pub(super) const AUTO_CONF: &str = "postgresql.auto.conf";
 const IDENT: &str = "pg_ident.conf";
 const INPUTS: &str = "config-inputs.json";
 /// Included by the postgresql.conf that our initdb leaves in PGDATA.
@@ -34,10 +37,13 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("password_encryption", "scram-sha-256"),
     ("wal_keep_size", "256MB"),
     ("wal_level", "replica"),
+];
+
+/// Defaults for our own WAL receiver. On a primary they would apply to users' subscriptions instead.
+const STANDBY_DEFAULTS: &[(&str, &str)] = &[
     ("wal_receiver_status_interval", "1s"),
     ("wal_receiver_timeout", "5s"),
     ("wal_retrieve_retry_interval", "200ms"),
-    ("wal_sender_timeout", "5s"),
 ];
 
 /// Parameters that must not go below what a cluster needs.
@@ -147,8 +153,6 @@ impl Postgres {
                 options.socket_dir.display().to_string(),
             ),
             ("cluster_name", options.member.to_string()),
-            ("logging_collector", "off".to_owned()),
-            ("log_destination", "stderr".to_owned()),
             (
                 "restart_after_crash",
                 mutants::instead(Mutant::RestartsByItself, "on", "off").to_owned(),
@@ -243,7 +247,7 @@ impl Postgres {
         for (name, value) in imported.iter().chain(cluster).chain(own).chain(set) {
             let name = name.to_ascii_lowercase();
             // Ours stay ours, even if a later release manages more than the one that imported.
-            if parameters::managed(&name).is_none() {
+            if parameters::managed(&name).is_none() && !parameters::is_directive(&name) {
                 all.insert(name, value.clone());
             }
         }
@@ -262,6 +266,31 @@ impl Postgres {
         all
     }
 
+    /// The user's parameters, with the additions that depend on what the server is doing.
+    fn parameters_for_role(&self, inputs: &ConfigInputs) -> BTreeMap<String, String> {
+        let mut all = self.user_parameters(inputs);
+        let is_open_primary =
+            inputs.gate == Gate::Open && inputs.upstream.is_none() && inputs.sync_names != FENCE;
+        if !is_open_primary {
+            for (name, value) in STANDBY_DEFAULTS {
+                all.entry((*name).to_owned())
+                    .or_insert_with(|| (*value).to_owned());
+            }
+        }
+        // The cause of a failed start cannot be read back from syslog.
+        if inputs.gate == Gate::Closed
+            && let Some(destination) = all.get_mut("log_destination")
+            && !logging::includes_file(destination)
+        {
+            destination.push_str(if destination.trim().is_empty() {
+                "stderr"
+            } else {
+                ",stderr"
+            });
+        }
+        all
+    }
+
     fn config_text(&self, inputs: &ConfigInputs) -> String {
         let mut text = String::from(
             "# Written by clusterd from its applied state; edits are lost.\n\
@@ -270,11 +299,13 @@ impl Postgres {
         let mut line = |name: &str, value: &str| {
             let _ = writeln!(text, "{name} = {}", quote_setting(value));
         };
-        for (name, value) in self.user_parameters(inputs) {
+        for (name, value) in self.parameters_for_role(inputs) {
             line(&name, &value);
         }
         if inputs.replays_at_once {
             line(APPLY_DELAY, "0");
+            line("max_standby_streaming_delay", "0");
+            line("max_standby_archive_delay", "0");
         }
         let conninfo = inputs
             .upstream
@@ -326,24 +357,28 @@ impl Postgres {
 
     /// Removes one key from `postgresql.auto.conf`; whether it was there.
     pub(super) fn scrub_from_auto_conf(&self, name: &str) -> Result<bool, Error> {
-        let removed = self.scrub_lines(|line| key_of(line).as_deref() == Some(name))?;
+        let removed = self.scrub_lines(|line| name_of(line).as_deref() == Some(name))?;
         Ok(!removed.is_empty())
     }
 
     fn scrub_lines(&self, is_foreign: impl Fn(&str) -> bool) -> Result<Vec<String>, Error> {
-        let path = self.data_path("postgresql.auto.conf");
-        let Some(text) = durable_file::read(&path)? else {
-            return Ok(Vec::new());
-        };
-        let (kept, removed): (Vec<&str>, Vec<&str>) =
-            text.lines().partition(|line| !is_foreign(line));
+        let content = read_auto_conf(&self.options().data_dir)?;
+        let (removed, kept): (Vec<&[u8]>, Vec<&[u8]>) = content
+            .split_inclusive(|byte| *byte == b'\n')
+            .partition(|line| is_foreign(&String::from_utf8_lossy(line)));
         if !removed.is_empty() {
-            let mut content = kept.join("\n");
-            content.push('\n');
-            durable_file::write(&path, content.as_bytes(), 0o600, self.owner())?;
+            durable_file::write(
+                &self.data_path(AUTO_CONF),
+                &kept.concat(),
+                0o600,
+                self.owner(),
+            )?;
         }
         // Values may hold secrets (a conninfo with a password): only names are told.
-        Ok(removed.iter().filter_map(|line| key_of(line)).collect())
+        Ok(removed
+            .iter()
+            .filter_map(|line| name_of(&String::from_utf8_lossy(line)))
+            .collect())
     }
 
     /// Problems of parameters that are ours or are no parameters at all.
@@ -352,7 +387,7 @@ impl Postgres {
         own.chain(&inputs.parameters)
             .chain(&inputs.member_parameters)
             .filter_map(|(name, value)| {
-                let text = parameters::problem(name, value)?;
+                let text = parameters::stored_problem(name, value)?;
                 Some(format!("{name}: {text}"))
             })
             .collect()
@@ -373,21 +408,35 @@ fn slots_before_consumers(inputs: &ConfigInputs) -> String {
     names.join(",")
 }
 
-fn key_of(line: &str) -> Option<String> {
-    let line = line.trim_start();
-    if line.starts_with('#') {
-        return None;
+/// Bytes, because ALTER SYSTEM writes values in the encoding of the session's database.
+fn read_auto_conf(data_dir: &Path) -> Result<Vec<u8>, Error> {
+    let path = data_dir.join(AUTO_CONF);
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(|source| Error::File {
+            verb: "read",
+            path,
+            source,
+        }),
     }
-    let key: String = line
-        .chars()
-        .take_while(|c| c.is_ascii_alphanumeric() || "_.".contains(*c))
-        .collect();
-    (!key.is_empty()).then(|| key.to_ascii_lowercase())
+}
+
+/// `postgresql.auto.conf` as the next start would see it, with its line numbers preserved.
+///
+/// # Errors
+/// The file could not be read.
+pub fn unmanaged_auto_conf(data_dir: &Path) -> Result<String, Error> {
+    let content = read_auto_conf(data_dir)?;
+    let text = String::from_utf8_lossy(&content);
+    Ok(text
+        .split_inclusive('\n')
+        .map(|line| if is_managed_line(line) { "\n" } else { line })
+        .collect())
 }
 
 fn is_managed_line(line: &str) -> bool {
-    key_of(line)
-        .is_some_and(|key| parameters::managed(&key).is_some() || key.starts_with("include"))
+    name_of(line)
+        .is_some_and(|name| parameters::managed(&name).is_some() || parameters::is_directive(&name))
 }
 
 #[cfg(test)]

@@ -1,16 +1,63 @@
 //! Who may connect: `pg_hba.conf` with the gate, and the user map that lets the daemon in.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::access::AccessLines;
 use super::config_files::HBA;
 use super::options::{ConfigInputs, Gate, MemberAddress};
-use super::{Postgres, conninfo, durable_file};
+use super::parameters::blocking;
+use super::{Error, Postgres, conninfo, durable_file};
 
 const GATE_OPEN: &str = "# gate: open";
 const GATE_CLOSED: &str = "# gate: closed";
 
+/// Keeps the last known addresses of members' host names across a restart during a DNS outage.
+const RESOLVED: &str = "member-addresses.json";
+
+type Resolved = BTreeMap<String, BTreeSet<IpAddr>>;
+
 impl Postgres {
+    /// Records what host names resolve to. Returns whether `pg_hba.conf` must be written again.
+    ///
+    /// # Errors
+    /// The file could not be written.
+    pub async fn record_addresses(
+        &self,
+        found: Vec<(String, BTreeSet<IpAddr>)>,
+    ) -> Result<bool, Error> {
+        let postgres = self.clone();
+        blocking(move || {
+            let mut known = postgres.resolved();
+            if found
+                .iter()
+                .all(|(name, addresses)| known.get(name) == Some(addresses))
+            {
+                return Ok(false);
+            }
+            known.extend(found);
+            let json = serde_json::json!(known).to_string();
+            durable_file::write(
+                &postgres.state_path(RESOLVED),
+                json.as_bytes(),
+                0o600,
+                postgres.owner(),
+            )?;
+            Ok(true)
+        })
+        .await?
+    }
+
+    /// A damaged file is replaced after the next lookup.
+    fn resolved(&self) -> Resolved {
+        let text = durable_file::read(&self.state_path(RESOLVED))
+            .ok()
+            .flatten();
+        text.and_then(|text| serde_json::from_str(&text).ok())
+            .unwrap_or_default()
+    }
+
     /// Whether the hba file on disk lets clients in.
     pub(super) fn hba_is_open(&self) -> bool {
         durable_file::read(&self.state_path(HBA))
@@ -68,17 +115,21 @@ impl Postgres {
         };
         let replication = conninfo::quote_identifier(&options.replication.name);
         let rewind = conninfo::quote_identifier(&options.rewind.name);
-        for address in inputs.members.iter().flat_map(hba_addresses) {
+        for address in source_addresses(&inputs.members, &self.resolved()) {
+            let address = ipnet::IpNet::from(address);
             let _ = writeln!(
                 text,
                 "{kind} replication {replication} {address} scram-sha-256"
             );
-            let _ = writeln!(text, "{kind} postgres {rewind} {address} scram-sha-256");
+            let _ = writeln!(
+                text,
+                "{kind} postgres,clusterd {rewind} {address} scram-sha-256"
+            );
             if self.major().has_failover_slots() {
                 // Their servers ask for our logical slots.
                 let _ = writeln!(
                     text,
-                    "{kind} postgres {replication} {address} scram-sha-256"
+                    "{kind} postgres,clusterd {replication} {address} scram-sha-256"
                 );
             }
         }
@@ -101,12 +152,22 @@ fn requires_tls(sslmode: &str) -> bool {
     ["require", "verify-ca", "verify-full"].contains(&sslmode)
 }
 
-fn hba_addresses(member: &MemberAddress) -> Vec<String> {
-    if member.addresses.is_empty() {
-        return member.host_name.clone().into_iter().collect();
+/// The addresses that these members connect from.
+fn source_addresses(members: &[MemberAddress], resolved: &Resolved) -> BTreeSet<IpAddr> {
+    let mut all = BTreeSet::<IpAddr>::new();
+    for member in members {
+        all.extend(&member.addresses);
+        all.extend(
+            member
+                .host_name
+                .iter()
+                .filter_map(|name| resolved.get(name))
+                .flatten(),
+        );
     }
-    let with_length = |address: &std::net::IpAddr| {
-        format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
-    };
-    member.addresses.iter().map(with_length).collect()
+    // A connection to any IPv4 loopback address comes from the first of them.
+    if all.iter().any(IpAddr::is_loopback) {
+        all.insert(Ipv4Addr::LOCALHOST.into());
+    }
+    all
 }

@@ -1,4 +1,5 @@
-//! What a take-over brought along: parameters, lines of hba and ident of the old server.
+//! What a take-over brought along: parameters, lines of hba and ident of the old server. For a new
+//! cluster, the parameters that initdb chose.
 //!
 //! The surprise: the file lies *in* the data directory. Clones and rewinds carry it to the other
 //! members, so that whoever is promoted later has the same parameters and lets the same clients in.
@@ -6,10 +7,15 @@
 //! directory changes while the old server runs.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
+use cluster_core::model::parameters;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Postgres, durable_file};
+use super::config_files::{AUTO_CONF, FOREIGN_START};
+use super::data_dir::STANDBY_SIGNAL;
+use super::parameters::conf_file;
+use super::{Error, OldServer, Postgres, durable_file};
 
 /// The file's name, in both places.
 const FILE: &str = "clusterd-imported.json";
@@ -39,6 +45,50 @@ impl Postgres {
             source: error.into(),
         })?;
         durable_file::write(&path, &json, 0o600, self.owner())
+    }
+
+    /// Imports parameters from the `postgresql.conf` of a new data directory, which no server reads.
+    pub(super) fn import_initdb_choices(&self, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
+        if self.data_path(FILE).exists() {
+            return Ok(());
+        }
+        let text = durable_file::read(&self.data_path("postgresql.conf"))?.unwrap_or_default();
+        let mut parameters = conf_file::parse(&text);
+        parameters.retain(|name, value| keep(name) && parameters::problem(name, value).is_none());
+        self.keep_import(&Imported {
+            parameters,
+            ..Imported::default()
+        })?;
+        self.place_import()
+    }
+
+    /// Reverts what a failed first start changed in the old server's directory. `kept` holds a copy
+    /// of its `postgresql.auto.conf`.
+    ///
+    /// # Errors
+    /// The new server could not be stopped, or a file could not be restored.
+    pub async fn undo_takeover(&self, kept: &Path, is_standby: bool) -> Result<(), Error> {
+        if OldServer::find(&self.options().data_dir)?.is_some() {
+            self.kill("the takeover failed").await?;
+        }
+        self.drop_kept_import()?;
+        let path = kept.join(AUTO_CONF);
+        match std::fs::read(&path) {
+            Ok(content) => {
+                durable_file::write(&self.data_path(AUTO_CONF), &content, 0o600, self.owner())?
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(source) => {
+                return Err(Error::File {
+                    verb: "read",
+                    path,
+                    source,
+                });
+            }
+        }
+        let signal = (!is_standby).then_some(STANDBY_SIGNAL);
+        let mut added = [FILE, FOREIGN_START].into_iter().chain(signal);
+        added.try_for_each(|name| durable_file::remove(&self.data_path(name)))
     }
 
     /// Forgets an import that was kept and not used yet.

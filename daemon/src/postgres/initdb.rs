@@ -12,6 +12,18 @@ use super::{Error, Postgres, durable_file};
 /// initdb on a slow disk.
 const LIMIT: Duration = Duration::from_secs(300);
 
+/// What initdb derives from the locale and the time zone. Only these are kept from the data of a
+/// bootstrap command, whose other parameters may have been written for another host.
+const LOCALE_PARAMETERS: [&str; 7] = [
+    "datestyle",
+    "default_text_search_config",
+    "lc_monetary",
+    "lc_numeric",
+    "lc_time",
+    "log_timezone",
+    "timezone",
+];
+
 impl Postgres {
     /// Makes a database directory in an empty place; returns its system identifier.
     pub async fn initdb(&self) -> Result<u64, Error> {
@@ -32,8 +44,10 @@ impl Postgres {
             self.make_of_backup().await?;
         } else if !first.command.is_empty() {
             self.make_by_command().await?;
+            self.import_initdb_choices(|name| LOCALE_PARAMETERS.contains(&name))?;
         } else {
             self.run_initdb().await?;
+            self.import_initdb_choices(|_| true)?;
         }
         self.include_foreign_start()?;
         // What recovery does not lower is recorded where the restored WAL ends.
@@ -69,6 +83,7 @@ impl Postgres {
             .flatten()
         {
             super::swap::empty_directory(directory)?;
+            super::mounts::remove_if_empty(directory)?;
             durable_file::make_directory(directory, self.owner())?;
         }
         Ok(())

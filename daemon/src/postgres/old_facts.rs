@@ -122,9 +122,15 @@ const GENERAL: &str = "SELECT current_setting('server_version_num')::int4 AS num
   current_setting('ident_file') AS ident_file, \
   (SELECT count(*)::int4 FROM pg_prepared_xacts) AS prepared";
 
+/// `pg_settings` hides custom parameters, and file values that this session overrides.
 const PARAMETERS: &str = "SELECT name, setting, sourcefile FROM pg_settings \
   WHERE source IN ('configuration file', 'command line', 'environment variable') \
-    AND context <> 'internal' ORDER BY name";
+    AND context <> 'internal' \
+  UNION ALL SELECT f.name, f.setting, f.sourcefile FROM pg_file_settings f \
+    LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name) \
+  WHERE f.applied AND (s.name IS NULL \
+    OR s.source IN ('client', 'session', 'user', 'database', 'database user', 'global')) \
+  ORDER BY name";
 
 /// What the files say of recovery targets; the last line of a name is the one that counts.
 const RECOVERY_TARGETS: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_settings \

@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::Config;
 
 use super::sql::Session;
-use super::{Error, durable_file};
+use super::{Error, durable_file, logging, tool};
 
 /// How often a wait looks again: it is part of the gap that clients see.
 const STEP: Duration = Duration::from_millis(2);
@@ -99,7 +99,11 @@ impl OldServer {
 
     /// A session as superuser over its own socket, without any limit of the server's.
     pub(super) async fn connect(&self, superuser: &str) -> Result<Session, Error> {
-        self.connect_to(superuser, "postgres").await
+        match self.connect_to(superuser, "postgres").await {
+            // The database `postgres` may have been dropped or closed.
+            Err(error) => self.connect_to(superuser, "template1").await.or(Err(error)),
+            session => session,
+        }
     }
 
     /// The same in another database.
@@ -135,6 +139,68 @@ impl OldServer {
         let begin = Instant::now();
         session.batch(limit, "CHECKPOINT").await?;
         Ok(begin.elapsed())
+    }
+
+    /// Starts the stopped server with its former command line, and waits until it is ready.
+    ///
+    /// # Errors
+    /// It exited, or was not ready within `limit`.
+    pub async fn restart(
+        &self,
+        os_user: &str,
+        config_file: &Path,
+        log: &Path,
+        limit: Duration,
+    ) -> Result<(), Error> {
+        let program = self.command_line.first().map_or("", String::as_str);
+        let mut command = tool::command(Path::new(program), durable_file::Owner::look_up(os_user)?);
+        // These may have come from its environment, or have been relative to its working directory.
+        command
+            .args(self.command_line.iter().skip(1))
+            .arg("-D")
+            .arg(&self.data_dir)
+            .arg(format!("--config_file={}", config_file.display()))
+            .env("PGPORT", self.port.to_string())
+            .process_group(0)
+            .kill_on_drop(false);
+        let mut child = fs::OpenOptions::new()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(log)
+            .and_then(|output| command.stdout(output.try_clone()?).stderr(output).spawn())
+            .map_err(|source| Error::RunTool {
+                tool: program.to_owned(),
+                source,
+            })?;
+        let pid = child.id().unwrap_or_default();
+        // Best effort: it would inherit the daemon's raised priority.
+        let _ = rustix::process::setpriority_process(
+            rustix::process::Pid::from_raw(pid.cast_signed()),
+            0,
+        );
+        let begin = Instant::now();
+        while let Ok(None) = child.try_wait() {
+            let text =
+                durable_file::read(&self.data_dir.join("postmaster.pid"))?.unwrap_or_default();
+            let status = text.lines().nth(7).map(str::trim);
+            if text.starts_with(&format!("{pid}\n")) && matches!(status, Some("ready" | "standby"))
+            {
+                return Ok(());
+            }
+            if begin.elapsed() > limit {
+                return Err(Error::TimedOut {
+                    what: "the restart of the old server",
+                    limit,
+                });
+            }
+            sleep(STEP).await;
+        }
+        let cause =
+            logging::cause_in_stderr(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
+        Err(Error::NotRunning {
+            why: cause.unwrap_or_else(|| format!("see {}", log.display())),
+        })
     }
 
     /// A fast stop; returns when no process works in the directory any more.

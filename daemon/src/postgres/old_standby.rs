@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use cluster_core::model::address::Address;
 use cluster_core::model::{Lsn, TimelineId};
 
 use super::Error;
@@ -30,7 +31,7 @@ pub struct OldStandby {
 
 const STANDBY: &str = "SELECT coalesce((SELECT status = 'streaming' FROM pg_stat_wal_receiver), \
     false) AS streaming, \
-  (SELECT sender_host || ':' || sender_port FROM pg_stat_wal_receiver) AS upstream, \
+  (SELECT sender_host FROM pg_stat_wal_receiver), (SELECT sender_port FROM pg_stat_wal_receiver), \
   greatest((SELECT received_tli FROM pg_stat_wal_receiver), \
     (SELECT timeline_id FROM pg_control_checkpoint()), \
     (SELECT min_recovery_end_timeline FROM pg_control_recovery()))::int8 AS timeline, \
@@ -41,13 +42,20 @@ pub(super) async fn read(session: &Session, data_dir: &Path) -> Result<OldStandb
     let row = session.query_one(LIMIT, STANDBY, &[]).await?;
     let timeline = u32::try_from(row.get::<_, i64>("timeline")).unwrap_or(0);
     let replayed: Option<String> = row.get("replayed");
+    let host: Option<String> = row.get("sender_host");
+    let port = row
+        .get::<_, Option<i32>>("sender_port")
+        .and_then(|port| u16::try_from(port).ok());
     Ok(OldStandby {
         timeline: TimelineId(timeline),
         replayed: replayed
             .and_then(|text| text.parse().ok())
             .unwrap_or(Lsn::ZERO),
         is_streaming: row.get("streaming"),
-        upstream: row.get("upstream"),
+        upstream: host.zip(port).map(|(host, port)| {
+            // The host may also be a socket directory.
+            Address::new(&host, port).map_or(host, |address| address.to_string())
+        }),
         has_signal: data_dir.join(STANDBY_SIGNAL).is_file(),
     })
 }

@@ -77,7 +77,7 @@ pub struct MemberAddress {
     pub member: MemberName,
     /// Its addresses; when it is only known by name, `host_name` is used.
     pub addresses: Vec<IpAddr>,
-    /// A DNS name, as written in hba.
+    /// A host name. `pg_hba.conf` gets the addresses that it resolves to.
     pub host_name: Option<String>,
 }
 

@@ -6,13 +6,14 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use cluster_core::model::tablespace::{is_no_data, within};
 
 use super::aside::ASIDE;
+use super::mounts::is_mount_point;
 use super::{Error, Postgres, durable_file, tablespaces};
 
 /// How many unconfirmed old directories are kept at most.
@@ -252,14 +253,6 @@ fn numbered(path: &Path, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!("-{number}"));
     PathBuf::from(name)
-}
-
-pub(super) fn is_mount_point(path: &Path) -> bool {
-    let device = |path: &Path| path.metadata().map(|meta| meta.dev()).ok();
-    match (device(path), path.parent().and_then(device)) {
-        (Some(own), Some(parents)) => own != parents,
-        _ => false,
-    }
 }
 
 /// Whether a directory is not there or holds nothing worth keeping.

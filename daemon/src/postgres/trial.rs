@@ -35,8 +35,6 @@ struct Tried {
     parameters: Parameters,
     /// They are the good ones, because the wanted ones failed.
     is_fallback: bool,
-    /// Where its output begins. Unit: bytes.
-    output_from: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +56,7 @@ impl Trials {
 
     /// What the end of the last start says, before another one with `wanted`; `complaint` is what
     /// PostgreSQL said as it ended, since that start began.
-    fn judge(&mut self, wanted: &Parameters, complaint: impl FnOnce(u64) -> Option<String>) {
+    fn judge(&mut self, wanted: &Parameters, complaint: impl FnOnce() -> Option<String>) {
         let Some(tried) = self.tried.take() else {
             return;
         };
@@ -70,7 +68,7 @@ impl Trials {
         let has_better = self.good.as_ref().is_some_and(|good| good != wanted);
         if tried.parameters == *wanted
             && has_better
-            && let Some(why) = complaint(tried.output_from)
+            && let Some(why) = complaint()
         {
             self.refused = Some(Refused {
                 parameters: tried.parameters,
@@ -81,12 +79,11 @@ impl Trials {
     }
 
     /// A start with what `wanted` becomes begins.
-    fn begin(&mut self, wanted: Parameters, output_from: u64) {
+    fn begin(&mut self, wanted: Parameters) {
         let parameters = self.instead_of(wanted.clone());
         self.tried = Some(Tried {
             is_fallback: parameters != wanted,
             parameters,
-            output_from,
         });
     }
 
@@ -206,7 +203,7 @@ impl Postgres {
     pub(super) fn judge_last_start(&self, inputs: &ConfigInputs) {
         let wanted = self.wanted_parameters(inputs);
         let mut trials = lock(&self.inner.trials);
-        trials.judge(&wanted, |from| self.complaint_since(from));
+        trials.judge(&wanted, || self.startup_complaint());
         if let Some(refused) = &trials.refused {
             tracing::warn!(
                 why = refused.why,
@@ -215,13 +212,12 @@ impl Postgres {
         }
     }
 
-    /// The output file is ready, the process is not there yet.
+    /// Called just before the process is started.
     pub(super) fn note_start(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         let wanted = self.wanted_parameters(inputs);
-        let written = std::fs::metadata(self.output_file());
-        let output_from = written.map_or(0, |file| file.len());
+        self.prepare_log()?;
         let mut trials = lock(&self.inner.trials);
-        trials.begin(wanted, output_from);
+        trials.begin(wanted);
         self.keep(&trials)
     }
 
@@ -262,14 +258,10 @@ impl Postgres {
         durable_file::replace(&path, &json, 0o600, self.owner())
     }
 
-    /// What a server that ended while starting complained of, in what it said since `from`. Nothing when
-    /// recovery had begun: then its parameters did for a start.
-    fn complaint_since(&self, from: u64) -> Option<String> {
-        let said = super::server::output_since(&self.output_file(), from).ok()?;
-        if said.contains("database system was ") {
-            return None;
-        }
-        fatal_words(&said)
+    /// Why the last start failed. `None` if recovery had begun: the parameters were accepted then.
+    fn startup_complaint(&self) -> Option<String> {
+        let cause = self.failure_before_recovery()?;
+        fatal_words(&cause).or(Some(cause))
     }
 }
 
@@ -289,15 +281,15 @@ mod tests {
 
     fn started_well(buffers: &str) -> Trials {
         let mut trials = Trials::default();
-        trials.begin(parameters(buffers), 0);
+        trials.begin(parameters(buffers));
         trials.answered(Parameters::new());
         trials
     }
 
     fn start(trials: &mut Trials, buffers: &str, complaint: Option<&str>) -> Parameters {
         let wanted = parameters(buffers);
-        trials.judge(&wanted, |_| complaint.map(str::to_owned));
-        trials.begin(wanted.clone(), 0);
+        trials.judge(&wanted, || complaint.map(str::to_owned));
+        trials.begin(wanted.clone());
         trials.instead_of(wanted)
     }
 
@@ -331,9 +323,9 @@ mod tests {
         let mut wanted = parameters("1PB");
         wanted.insert("work_mem".to_owned(), "8MB".to_owned());
         trials.in_force(&wanted, |name| name == "shared_buffers");
-        trials.begin(wanted.clone(), 0);
-        trials.judge(&wanted, |_| Some("could not map memory".to_owned()));
-        trials.begin(wanted.clone(), 0);
+        trials.begin(wanted.clone());
+        trials.judge(&wanted, || Some("could not map memory".to_owned()));
+        trials.begin(wanted.clone());
         trials.answered(Parameters::new());
         let refusal = trials.refusal(&wanted).expect("a refusal");
         let blamed: Vec<&str> = refusal

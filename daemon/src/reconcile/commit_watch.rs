@@ -3,16 +3,16 @@
 //! commits may be lost by a failover although the client went on [A6]. It changes nothing; it tells.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Seek, SeekFrom};
-use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::PostgresStatus;
 use cluster_core::model::lease::Moment;
+use tokio::sync::watch;
 
 use crate::coalesced::interval;
 use crate::lease::now;
 use crate::postgres::CommitOverrides;
+use crate::postgres::logging::LogMonitor;
 
 use super::probes::Chores;
 
@@ -23,11 +23,8 @@ const EVERY: Duration = Duration::from_secs(5);
 const REMEMBERED: Duration = Duration::from_secs(600);
 /// Most sessions remembered, by role and database.
 const MOST: usize = 20;
-/// What PostgreSQL writes when a client is told that its commit may not be replicated. Its messages are
-/// in English whatever the locale (`lc_messages` is managed).
-const CANCELLED: &[u8] = b"canceling wait for synchronous replication";
-/// The server's output is read in pieces of this size, one a look: it may be a busy log.
-const PIECE: u64 = 4 << 20;
+/// How often the log is read and, if necessary, rotated.
+const LOG_EVERY: Duration = Duration::from_secs(2);
 
 /// What was found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,19 +35,19 @@ pub struct CommitFindings {
     pub overrides: Vec<String>,
     /// Cancelled waits since this daemon started.
     pub cancelled: u64,
+    /// The log does not show every cancelled wait, so `cancelled` is only a lower bound.
+    pub is_count_unknown: bool,
 }
 
 impl Chores {
     pub(super) async fn watch_commits(self) {
-        let output = self.postgres.output_file();
-        // What an earlier daemon's server wrote is counted already, or nobody's.
-        let mut read_to = length(&output).await;
+        let (sender, counted) = watch::channel(Some(0));
+        tokio::spawn(self.clone().follow_log(sender));
         let mut caught = Caught::default();
         let mut tick = interval(EVERY);
         loop {
             tick.tick().await;
             if !matches!(*self.seen.borrow(), PostgresStatus::Primary(_)) {
-                read_to = length(&output).await;
                 caught = Caught::default();
                 self.findings.set_commits(CommitFindings {
                     is_known: false,
@@ -59,20 +56,11 @@ impl Chores {
                 });
                 continue;
             }
-            let path = output.clone();
-            let from = read_to;
-            let counted = tokio::task::spawn_blocking(move || count(&path, from)).await;
             let mut found = self.findings.commits();
-            if let Ok(Ok((cancelled, to))) = counted {
-                if cancelled > 0 {
-                    tracing::warn!(
-                        cancelled,
-                        "waits for a standby's confirmation were cancelled: these commits may be lost by a failover"
-                    );
-                }
-                found.cancelled += cancelled;
-                read_to = to;
-            }
+            let count = *counted.borrow();
+            found.cancelled = count.unwrap_or(found.cancelled);
+            let is_readable = self.postgres.warnings_are_readable().await;
+            found.is_count_unknown = count.is_none() || !is_readable.unwrap_or(false);
             match self.postgres.commit_overrides().await {
                 Ok(found_now) => {
                     let overrides = caught.with(found_now, now());
@@ -85,6 +73,43 @@ impl Chores {
                 Err(error) => tracing::debug!(%error, "overrides could not be looked for"),
             }
             self.findings.set_commits(found);
+        }
+    }
+
+    /// Publishes the number of cancelled waits, or `None` while the log cannot be read. A task of its
+    /// own, so that rotation never waits for a query.
+    async fn follow_log(self, counted: watch::Sender<Option<u64>>) {
+        let mut monitor = LogMonitor::new(&self.postgres);
+        let mut tick = interval(LOG_EVERY);
+        // What was logged before this daemon started has been counted by its predecessor.
+        let mut count = false;
+        loop {
+            let before = monitor.cancelled_waits();
+            let polling = tokio::task::spawn_blocking(move || (monitor.poll(count), monitor));
+            let Ok((outcome, polled)) = polling.await else {
+                return;
+            };
+            monitor = polled;
+            let cancelled = monitor.cancelled_waits() - before;
+            if cancelled > 0 {
+                tracing::warn!(
+                    cancelled,
+                    "waits for a standby's confirmation were cancelled: these commits may be lost by a failover"
+                );
+            }
+            let previous = counted.send_replace(outcome.is_ok().then(|| monitor.cancelled_waits()));
+            if let (Err(error), Some(_)) = (outcome, previous) {
+                tracing::warn!(%error, "could not read or rotate PostgreSQL's log");
+            }
+            tick.tick().await;
+            count = matches!(
+                *self.seen.borrow(),
+                PostgresStatus::Primary(_)
+                    | PostgresStatus::Unresponsive {
+                        was_primary: true,
+                        ..
+                    }
+            );
         }
     }
 }
@@ -109,43 +134,6 @@ impl Caught {
     }
 }
 
-/// Asked of a thread that may stand still with its disk.
-async fn length(path: &Path) -> u64 {
-    let path = path.to_owned();
-    let asked = tokio::task::spawn_blocking(move || path.metadata());
-    asked
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .map_or(0, |meta| meta.len())
-}
-
-/// How many waits were cancelled in what was written since `from`, and where that ends: behind the
-/// last whole line.
-fn count(path: &Path, from: u64) -> std::io::Result<(u64, u64)> {
-    let mut file = std::fs::File::open(path)?;
-    // The file begins anew now and then.
-    let from = if from > file.metadata()?.len() {
-        0
-    } else {
-        from
-    };
-    file.seek(SeekFrom::Start(from))?;
-    let mut text = Vec::new();
-    file.take(PIECE).read_to_end(&mut text)?;
-    let whole = match text.iter().rposition(|byte| *byte == b'\n') {
-        Some(last) => last + 1,
-        // One endless line is passed over.
-        None if text.len() as u64 == PIECE => text.len(),
-        None => 0,
-    };
-    let found = text[..whole]
-        .split(|byte| *byte == b'\n')
-        .filter(|line| line.windows(CANCELLED.len()).any(|part| part == CANCELLED))
-        .count();
-    Ok((found as u64, from + whole as u64))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,26 +153,5 @@ mod tests {
         let many: Vec<String> = (0..MOST + 5).map(|it| format!("{it:03}")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
         assert_eq!(caught.with(found(&[], &many), at(700)).len(), MOST);
-    }
-
-    #[test]
-    fn cancelled_waits_are_counted_once_line_by_line_also_when_the_file_begins_anew() {
-        let path = std::env::temp_dir().join(format!("commit-watch-{}", std::process::id()));
-        let line = "WARNING:  canceling wait for synchronous replication due to user request\n";
-        std::fs::write(
-            &path,
-            format!("{line}LOG:  other\n{line}WARNING:  canceling"),
-        )
-        .expect("w");
-        let (found, to) = count(&path, 0).expect("read");
-        assert_eq!(found, 2);
-        assert_eq!(
-            count(&path, to).expect("read"),
-            (0, to),
-            "half a line is no line"
-        );
-        std::fs::write(&path, line).expect("w");
-        assert_eq!(count(&path, to).expect("read").0, 1);
-        std::fs::remove_file(&path).expect("removed");
     }
 }

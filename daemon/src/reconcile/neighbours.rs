@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::decide::slots::members_with_slots;
+use cluster_core::model::address::Address;
 use cluster_core::model::{ClusterState, Lsn, MemberKind, MemberName};
 
 use crate::postgres::{MemberAddress, WantedSlot};
@@ -19,22 +20,11 @@ pub fn member_addresses(me: &MemberName, state: &ClusterState) -> Vec<MemberAddr
 }
 
 fn hba_address(name: &MemberName, address: &str) -> Option<MemberAddress> {
-    let (host, _port) = address.rsplit_once(':')?;
-    let host = host.trim_matches(['[', ']']);
-    let mut addresses: Vec<std::net::IpAddr> = host.parse().into_iter().collect();
-    // Between loopback addresses of one host every connection comes from the first of them.
-    let first = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
-    if addresses
-        .iter()
-        .any(|address| address.is_loopback() && *address != first)
-    {
-        addresses.push(first);
-    }
-    let host_name = addresses.is_empty().then(|| host.to_owned());
+    let address: Address = address.parse().ok()?;
     Some(MemberAddress {
         member: name.clone(),
-        addresses,
-        host_name,
+        addresses: address.ip().into_iter().collect(),
+        host_name: address.ip().is_none().then(|| address.host().to_owned()),
     })
 }
 

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use crate::config::{Config, PostgresConfig};
-use cluster_core::model::parameters;
 use cluster_core::model::settings::Mode;
+use cluster_core::model::{access, parameters};
 
 use crate::postgres::{Imported, OldFacts, OldParameter};
 
@@ -59,6 +59,18 @@ pub fn assess(situation: &Situation<'_>) -> Findings {
     parameters(situation, &mut found);
     found.imported.hba = importable_hba(situation, &mut found.refused);
     found.imported.ident = situation.facts.ident.clone();
+    for line in situation
+        .facts
+        .ident
+        .iter()
+        .filter(|line| access::refers_to_file(line))
+    {
+        refuse(
+            &mut found.refused,
+            format!("pg_ident.conf: `{line}` refers to another file, which would not be found"),
+            "write the entries of that file here instead, and reload the old server",
+        );
+    }
     server_itself(situation, &mut found.refused);
     match &situation.facts.standby {
         Some(standby) => {
@@ -116,7 +128,7 @@ fn importable_hba(situation: &Situation<'_>, refused: &mut Vec<Refusal>) -> Vec<
         .facts
         .hba
         .iter()
-        .partition(|line| line.starts_with("include") || line.contains('@'));
+        .partition(|line| access::refers_to_file(line));
     for line in lead_away {
         refuse(
             refused,
@@ -317,7 +329,8 @@ fn warn(situation: &Situation<'_>, warnings: &mut Vec<String>) {
 }
 
 fn names_a_file(parameter: &OldParameter) -> bool {
-    parameter.name.ends_with("_file") && Path::new(&parameter.value).is_absolute()
+    (parameter.name.ends_with("_file") || parameter.name == "log_directory")
+        && Path::new(&parameter.value).is_absolute()
 }
 
 #[cfg(test)]

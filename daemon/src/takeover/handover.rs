@@ -10,19 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use cluster_core::model::{MemberReport, NodeId, PostgresStatus};
+use cluster_core::model::{Incarnation, MemberReport, NodeId, PostgresStatus};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::config::Config;
 use crate::exchange::MergedView;
-use crate::postgres::Postgres;
+use crate::postgres::{Postgres, StopMode};
 use crate::raft::{ClusterStore, DataDir};
 use crate::reconcile::durable::DurableRecord;
 use crate::telemetry;
 
+use super::first_start::{StartGuard, replace_server};
 use super::way_back::KEPT;
-use super::{Looked, look, standby};
+use super::{Looked, preflight, standby};
 
 /// The checkpoint before the stop; a large server on slow disks takes its time, and clients go on.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
@@ -48,6 +49,7 @@ pub struct Hold {
 /// A take-over that was confirmed.
 pub struct TakeOver {
     looked: Looked,
+    start_guard: StartGuard,
 }
 
 /// The member whose server is handed over.
@@ -64,7 +66,7 @@ pub struct Place<'a> {
     pub durable: &'a DurableRecord,
 }
 
-/// What was stopped, and may be started under the guard now.
+/// What now runs under the guard.
 #[derive(Clone, Copy, Debug)]
 pub enum HandedOver {
     /// The old primary.
@@ -82,8 +84,11 @@ pub struct Gap {
 }
 
 impl TakeOver {
-    pub(super) fn new(looked: Looked) -> TakeOver {
-        TakeOver { looked }
+    pub(super) fn new(looked: Looked, start_guard: StartGuard) -> TakeOver {
+        TakeOver {
+            looked,
+            start_guard,
+        }
     }
 
     /// What this member says of its data directory while the group forms.
@@ -110,18 +115,18 @@ impl TakeOver {
             ..first
         };
         if self.looked.is_standby() {
-            standby::hand_over(&self.looked, place, first).await?;
+            standby::hand_over(&self.looked, place, first, self.start_guard).await?;
             return Ok(HandedOver::Standby);
         }
         let Place {
             config,
             store,
-            postgres,
             hold,
             ..
         } = *place;
         self.wait_until_chosen(config, store, hold, first).await?;
-        let gap = self.stop_old(config, postgres, hold).await?;
+        let gap = self.stop_old(place).await?;
+        adopt(place).await?;
         Ok(HandedOver::Primary(gap))
     }
 
@@ -164,14 +169,16 @@ impl TakeOver {
     }
 
     /// Stops the old server. Until its process gets the signal, nothing in its directory changes.
-    async fn stop_old(
-        &self,
-        config: &Config,
-        postgres: &Postgres,
-        hold: &Hold,
-    ) -> anyhow::Result<Gap> {
+    async fn stop_old(&self, place: &Place<'_>) -> anyhow::Result<Gap> {
+        let Place {
+            config,
+            store,
+            postgres,
+            hold,
+            ..
+        } = *place;
         // Forming may have taken days, and somebody may have changed something.
-        let now = look(config).await?;
+        let now = preflight::inspect(config, &store.state().state.settings).await?;
         now.refuse()?;
         anyhow::ensure!(
             !now.is_standby(),
@@ -197,24 +204,11 @@ impl TakeOver {
             "stops the old server"
         );
         let began = Instant::now();
-        let stopped = async {
-            old.stop(STOP_LIMIT).await?;
-            let control = postgres.control_data().await?;
-            anyhow::ensure!(
-                control.state == "shut down",
-                "it ended as `{}`",
-                control.state
-            );
-            anyhow::Ok(())
-        };
-        if let Err(error) = stopped.await {
-            postgres.drop_kept_import()?;
-            return Err(error.context("the old server did not stop cleanly; its directory is as it was: start it as before"));
-        }
+        let stop = replace_server(&now, place, self.start_guard).await?;
         Ok(Gap {
             began,
             checkpoint,
-            stop: began.elapsed(),
+            stop,
         })
     }
 
@@ -255,11 +249,25 @@ impl TakeOver {
         let state = if self.looked.old.is_alive() {
             "the old server runs as before; nothing was changed"
         } else {
-            "the old server is stopped and its directory as it was; start it as before, or start \
-             clusterd to go on"
+            "the old server is stopped; follow taken-over/way-back.txt in the state directory"
         };
         tracing::warn!(reason = "take-over", "interrupted: {state}");
     }
+}
+
+/// Records the data of the running server as this member's.
+async fn adopt(place: &Place<'_>) -> anyhow::Result<()> {
+    if place.postgres.restored_note()?.is_some() {
+        // The member loop reports the origin of restored data when it adopts a stopped server.
+        return Ok(place.postgres.stop(StopMode::Fast, STOP_LIMIT).await?);
+    }
+    let incarnation = Incarnation(rand::random());
+    place
+        .durable
+        .change(move |kept| kept.incarnation = Some(incarnation))
+        .await
+        .context("record the data directory as this member's")?;
+    Ok(())
 }
 
 /// What the way back and the first start need, outside the data directory.

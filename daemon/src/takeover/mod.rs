@@ -11,6 +11,8 @@
 //! | `checks` | what is imported, replaced, refused; pure |
 //! | `distribution` | what would start the old server again |
 //! | `estimate` | how long the restart will take, and what that is made of |
+//! | `preflight` | whether PostgreSQL accepts the new configuration |
+//! | `first_start` | the restart, and the rollback if it fails |
 //! | `report`, `way_back` | the words |
 //! | `sample` | a config file for it |
 //! | `handover` | of a primary: waiting for the group, the stop, the measured gap |
@@ -19,7 +21,9 @@
 mod checks;
 mod distribution;
 mod estimate;
+mod first_start;
 mod handover;
+mod preflight;
 mod report;
 mod sample;
 mod standby;
@@ -36,7 +40,9 @@ use crate::reconcile::durable::DurableRecord;
 use crate::telemetry;
 
 use checks::{Findings, Refusal, Situation};
+pub use first_start::{RolledBack, StartGuard};
 pub use handover::{Hold, Place, TakeOver};
+pub use preflight::config_problems;
 pub use sample::sample;
 
 /// How this daemon begins.
@@ -103,7 +109,7 @@ fn find(config: &Config) -> anyhow::Result<OldServer> {
 /// # Errors
 /// The old server could not be looked at.
 pub async fn dry_run(config: &Config) -> anyhow::Result<bool> {
-    let looked = look(config).await?;
+    let looked = preflight::inspect(config, &config.settings).await?;
     print!("{}", looked.report(config));
     let is_possible = looked.findings.refused.is_empty();
     println!(
@@ -125,8 +131,12 @@ pub async fn dry_run(config: &Config) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// It is refused, or nobody said yes.
-pub async fn prepare(config: &Config, is_confirmed: bool) -> anyhow::Result<TakeOver> {
-    let looked = look(config).await?;
+pub async fn prepare(
+    config: &Config,
+    is_confirmed: bool,
+    start_guard: StartGuard,
+) -> anyhow::Result<TakeOver> {
+    let looked = preflight::inspect(config, &config.settings).await?;
     print!("{}", looked.report(config));
     let _ = std::io::stdout().flush();
     looked.refuse()?;
@@ -137,7 +147,7 @@ pub async fn prepare(config: &Config, is_confirmed: bool) -> anyhow::Result<Take
             "Take it over, with one restart?"
         })?;
     }
-    Ok(TakeOver::new(looked))
+    Ok(TakeOver::new(looked, start_guard))
 }
 
 /// Asks on the terminal.

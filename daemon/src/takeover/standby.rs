@@ -19,7 +19,8 @@ use crate::postgres::OldStandby;
 use crate::raft::ClusterStore;
 
 use super::checks::{Findings, Situation, refuse};
-use super::handover::{Hold, OPEN_LIMIT, Place, STOP_LIMIT, keep};
+use super::first_start::{StartGuard, replace_server};
+use super::handover::{Hold, OPEN_LIMIT, Place, keep};
 use super::{Looked, look};
 
 /// How long it may take to replay what its primary wrote last.
@@ -95,6 +96,7 @@ pub async fn hand_over(
     first_look: &Looked,
     place: &Place<'_>,
     first: MemberReport,
+    start_guard: StartGuard,
 ) -> anyhow::Result<()> {
     let Place {
         config,
@@ -118,19 +120,7 @@ pub async fn hand_over(
         pid = now.old.pid,
         "stops the old standby"
     );
-    let stopped = async {
-        now.old.stop(STOP_LIMIT).await?;
-        let control = postgres.control_data().await?;
-        let is_standby = control.state == "shut down in recovery";
-        anyhow::ensure!(is_standby, "it ended as `{}`", control.state);
-        anyhow::Ok(())
-    };
-    if let Err(error) = stopped.await {
-        postgres.drop_kept_import()?;
-        return Err(error.context(
-            "the old standby did not stop cleanly; its directory is as it was: start it as before",
-        ));
-    }
+    replace_server(&now, place, start_guard).await?;
     // It streamed until now: whatever it has beyond the old timeline it has from that primary.
     let line = store.state().state.epoch();
     let incarnation = Incarnation(rand::random());

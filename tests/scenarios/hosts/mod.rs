@@ -1,1 +1,51 @@
-//! Real hosts, and the behavior of stock PostgreSQL.
+//! Real hosts and stock PostgreSQL behavior: addresses, mounts, logging and configuration checks.
+
+mod addresses;
+mod configuration;
+mod logging;
+mod mounts;
+mod takeover;
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use cluster_tests::host::Host;
+use cluster_tests::{Cluster, Member, PATIENCE, wait_until};
+
+/// Retries until `attempt` succeeds.
+fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    wait_until(what, PATIENCE, || {
+        attempt().map_err(|error| format!("{error:#}"))
+    })
+}
+
+fn wait_sql(cluster: &Cluster, member: usize, sql: &str, expected: &str) -> Result<()> {
+    eventually(sql, || {
+        let found = cluster.sql(member, sql)?;
+        ensure!(found == [expected], "{found:?}, expected {expected}");
+        Ok(())
+    })
+}
+
+/// Waits until `clusterctl status` does or does not contain a text.
+fn wait_status(cluster: &Cluster, text: &str, is_shown: bool) -> Result<()> {
+    eventually(&format!("status shows {text:?}: {is_shown}"), || {
+        let status = cluster.status()?;
+        ensure!(status.contains(text) == is_shown, "{status}");
+        Ok(())
+    })
+}
+
+fn set(cluster: &Cluster, assignments: &[&str]) -> Result<String> {
+    cluster.ctl(&[&["settings", "set", "--yes"], assignments].concat())
+}
+
+/// Runs a script as root on a member's host, in its volume.
+fn shell(member: &Member, script: &str) -> Result<String> {
+    let mut command = member.host.command(Path::new("sh"));
+    command
+        .args(["-ec", script])
+        .env("PGDATA", member.data_dir())
+        .current_dir(member.volume());
+    Host::run(command)
+}

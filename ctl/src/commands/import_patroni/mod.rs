@@ -14,12 +14,14 @@ use cluster_core::model::MemberName;
 pub use source::Source;
 pub use translate::{FOLDER, Listed, Translated, our_name, translate};
 
+use cluster_core::model::address::Address;
+
 use crate::args::ImportPatroni;
 use crate::exit::{Kind, Stop};
 use crate::output::Report;
 
 /// Where a member's gRPC listens unless it is said.
-const PORT: &str = "8009";
+const PORT: u16 = 8009;
 
 /// Reads, translates, and writes a new folder; touches nothing else.
 ///
@@ -86,13 +88,12 @@ pub fn listed(words: &[String], problems: &mut Vec<String>) -> Vec<Listed> {
             ));
             continue;
         }
-        let has_port = place
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| !port.is_empty() && port.chars().all(|c| c.is_ascii_digit()));
-        let peer = if has_port {
-            place.to_owned()
-        } else {
-            format!("{place}:{PORT}")
+        let peer = match Address::with_default_port(place, PORT) {
+            Ok(address) => address.to_string(),
+            Err(error) => {
+                problems.push(format!("--members: {error}"));
+                continue;
+            }
         };
         found.push(Listed {
             name,

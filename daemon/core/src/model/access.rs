@@ -144,6 +144,52 @@ fn ident_problem(words: &[String]) -> Option<String> {
     })
 }
 
+/// Whether PostgreSQL would read another file for this line: an `include` directive or `@file`.
+pub fn refers_to_file(line: &str) -> bool {
+    let tokens = tokens(line);
+    tokens
+        .first()
+        .is_some_and(|first| super::parameters::is_directive(&first.replace('"', "")))
+        || tokens.iter().any(|token| token.starts_with('@'))
+}
+
+/// Splits a line as PostgreSQL does: at unquoted blanks and commas. Quotes are kept.
+fn tokens(line: &str) -> Vec<&str> {
+    let (mut is_quoted, mut is_comment) = (false, false);
+    let parts = line.split(|c: char| {
+        is_quoted ^= c == '"';
+        is_comment |= c == '#' && !is_quoted;
+        is_comment || !is_quoted && (c == ',' || c.is_ascii_whitespace())
+    });
+    parts.filter(|token| !token.is_empty()).collect()
+}
+
+/// Problems that commas or quotes hide from [`AccessList::problem`]. That function cannot become
+/// stricter, because `apply` uses it on log entries that older versions accepted.
+pub(super) fn input_problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String> {
+    let mut found = Vec::new();
+    for (list, lines) in access {
+        for (number, line) in lines
+            .iter()
+            .filter(|(_, line)| list.problem(line).is_none())
+        {
+            let tokens: Vec<String> = tokens(line)
+                .iter()
+                .map(|token| token.replace('"', ""))
+                .collect();
+            let problem = if refers_to_file(line) {
+                Some("names a file of a member (list its entries instead)".to_owned())
+            } else if list.is_hba() {
+                hba_problem(&tokens.join(" "), tokens.first().map_or("", String::as_str))
+            } else {
+                ident_problem(&tokens)
+            };
+            found.extend(problem.map(|why| format!("{}.{number}: {why}", list.word())));
+        }
+    }
+    found
+}
+
 /// The words of a line, without quotes and without a comment.
 pub fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut is_quoted, mut is_word) =

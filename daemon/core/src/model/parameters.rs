@@ -32,8 +32,6 @@ pub const MANAGED: &[(&str, &str)] = &[
     ("ident_file", PLACE),
     ("lc_messages", SUPERVISION),
     ("listen_addresses", PLACE),
-    ("log_destination", SUPERVISION),
-    ("logging_collector", SUPERVISION),
     ("port", PLACE),
     ("primary_conninfo", STREAMING),
     ("primary_slot_name", STREAMING),
@@ -118,8 +116,24 @@ pub fn names_a_program(name: &str) -> bool {
     PROGRAMS.contains(&name.as_str()) || PROGRAM_ENDINGS.iter().any(|end| name.ends_with(end))
 }
 
+/// Whether `postgresql.conf` treats this name as an instruction to read another file.
+pub fn is_directive(name: &str) -> bool {
+    ["include", "include_dir", "include_if_exists"].contains(&name.to_ascii_lowercase().as_str())
+}
+
 /// What is wrong with this parameter wherever it is set, with what would do.
 pub fn problem(name: &str, value: &str) -> Option<String> {
+    if is_directive(name) {
+        return Some(
+            "is a directive, not a parameter (set the included parameters instead)".to_owned(),
+        );
+    }
+    stored_problem(name, value)
+}
+
+/// The part of [`problem`] that applies to stored settings. It must never become stricter, because
+/// `apply` uses it on log entries that older versions accepted.
+pub fn stored_problem(name: &str, value: &str) -> Option<String> {
     let lower = name.to_ascii_lowercase();
     if let Some(why) = managed(name) {
         return Some(format!("belongs to clusterd: it {why}"));
@@ -156,6 +170,16 @@ pub fn problem(name: &str, value: &str) -> Option<String> {
 /// What is wrong with setting it through the network, beyond [`problem`].
 pub fn problem_from_afar(name: &str, value: &str) -> Option<String> {
     problem(name, value).or_else(|| {
+        // The collector could otherwise be made to append to a configuration file or a script.
+        let is_log =
+            !value.contains('/') && (value.contains(".log") || value.starts_with("postgresql-"));
+        if name.eq_ignore_ascii_case("log_filename") && !is_log {
+            return Some(
+                "must be a file name that contains .log or begins with postgresql- (other names \
+                 can be set in [postgres.parameters])"
+                    .to_owned(),
+            );
+        }
         names_a_program(name).then(|| {
             "names a program or library, which only a member's own config file may \
              ([postgres.parameters])"

@@ -6,7 +6,7 @@ use super::ids::MemberName;
 use super::member::MemberKind;
 use super::parameters;
 use super::settings::{Durability, MOST_CONFIRMATIONS, Mode, Settings};
-use super::{access, archive_only, cascade, slots, standby_cluster};
+use super::{SettingsChange, access, archive_only, cascade, slots, standby_cluster};
 
 impl Settings {
     /// Every value that will not do in a cluster of these members, as `key: what is wrong (what
@@ -81,7 +81,7 @@ impl Settings {
                 found.push(format!("{place}: too many (at most {})", parameters::MOST));
             }
             found.extend(parameters.iter().filter_map(|(name, value)| {
-                let text = parameters::problem(name, value)?;
+                let text = parameters::stored_problem(name, value)?;
                 Some(format!("{place}.{name}: {text}"))
             }));
         }
@@ -129,16 +129,48 @@ impl Settings {
         maps
     }
 
+    /// Whether a parameter is set that members of feature version 1 reject.
+    pub fn sets_log_destination(&self) -> bool {
+        let maps = self.parameter_maps();
+        let mut names = maps.iter().flat_map(|(_, map)| map.keys());
+        names.any(|name| {
+            ["log_destination", "logging_collector"].contains(&name.to_ascii_lowercase().as_str())
+        })
+    }
+
+    /// Problems that are refused in new input but tolerated in stored settings.
+    pub fn input_problems(&self) -> Vec<String> {
+        let mut found = access::input_problems(&self.access);
+        for (place, parameters) in self.parameter_maps() {
+            let directives = parameters
+                .iter()
+                .filter(|(name, _)| parameters::is_directive(name));
+            found.extend(directives.filter_map(|(name, value)| {
+                Some(format!(
+                    "{place}.{name}: {}",
+                    parameters::problem(name, value)?
+                ))
+            }));
+        }
+        found
+    }
+
     /// What of `next` only a config file may say, compared with what is there already.
     pub fn problems_from_afar(&self, next: &Settings) -> Vec<String> {
         let before: BTreeMap<String, String> = self.rows().into_iter().collect();
-        let mut found = Vec::new();
+        let mut found = next.input_problems();
+        let unchanged = next
+            .rows()
+            .into_iter()
+            .filter(|(key, value)| before.get(key) == Some(value));
+        let unchanged: Vec<String> = unchanged.map(|(key, _)| format!("{key}: ")).collect();
+        found.retain(|problem| !unchanged.iter().any(|key| problem.starts_with(key)));
         for (place, parameters) in next.parameter_maps() {
             for (name, value) in parameters {
                 let key = format!("{place}.{name}");
                 let is_new = before.get(&key) != Some(value);
                 if is_new
-                    && parameters::names_a_program(name)
+                    && parameters::problem(name, value).is_none()
                     && let Some(text) = parameters::problem_from_afar(name, value)
                 {
                     found.push(format!("{key}: {text}"));
@@ -146,6 +178,13 @@ impl Settings {
             }
         }
         found
+    }
+}
+
+impl SettingsChange {
+    /// See [`Settings::sets_log_destination`].
+    pub fn sets_log_destination(&self) -> bool {
+        self.applied_to(&Settings::default()).sets_log_destination()
     }
 }
 

@@ -1,11 +1,33 @@
 //! The member list, and where this member is reached.
 
+use cluster_core::model::address::Address;
 use cluster_core::model::{Addresses, MemberKind, MemberName};
 
 use crate::config::file::File;
-use crate::config::{ListedMember, Listen, PostgresConfig, units};
+use crate::config::{ListedMember, Listen, PostgresConfig};
 
 use super::Check;
+
+/// Unset listeners use every address, of IPv6 if that is how the member is reached.
+pub(super) fn default_listeners(file: &mut File) {
+    let listed = file.members.iter().find(|member| member.name == file.name);
+    let peer = file
+        .advertise
+        .peer
+        .as_ref()
+        .or(listed.map(|member| &member.peer));
+    let ip = peer.and_then(|peer| peer.parse::<Address>().ok()?.ip());
+    let any = if ip.is_some_and(|ip| ip.is_ipv6()) {
+        "[::]"
+    } else {
+        "0.0.0.0"
+    };
+    for (listener, port) in [(&mut file.listen.grpc, 8009), (&mut file.listen.http, 8008)] {
+        if listener.is_empty() {
+            *listener = format!("{any}:{port}");
+        }
+    }
+}
 
 impl Check<'_> {
     pub(super) fn members(
@@ -77,10 +99,12 @@ impl Check<'_> {
     ) -> Addresses {
         let given = &file.advertise;
         let peer = given.peer.clone().or(own_peer).unwrap_or_default();
-        let host = units::host_port(&peer)
-            .map(|(host, _)| host)
-            .unwrap_or_default();
-        let beside = |port: u16| format!("{host}:{port}");
+        let own = peer.parse::<Address>();
+        let beside = |port| {
+            own.as_ref()
+                .map(|own| own.with_port(port).to_string())
+                .unwrap_or_default()
+        };
         for (key, text) in [
             ("advertise.peer", &given.peer),
             ("advertise.http", &given.http),

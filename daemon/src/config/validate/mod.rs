@@ -25,6 +25,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use cluster_core::model::address::Address;
 use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags, archive_only, cascade};
 
 use super::file::File;
@@ -47,6 +48,7 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
     let kind = check.kind("kind", &file.kind);
     check.directory("state_dir", &file.state_dir);
     let members = check.members(&file, &name, kind);
+    members::default_listeners(&mut file);
     let listen = Listen {
         grpc: check.listen("listen.grpc", &file.listen.grpc),
         http: check.listen("listen.http", &file.listen.http),
@@ -71,6 +73,11 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
     let tags = check.tags(&file);
     let log = check.log(&file);
     let settings = check.settings(&file.settings, &file.preset, &members);
+    let raft_preset = file.raft_preset.as_ref().and_then(|text| {
+        text.parse()
+            .map_err(|why: String| check.problem("raft_preset", why))
+            .ok()
+    });
     if !check.problems.is_empty() {
         return Err(check.problems);
     }
@@ -81,6 +88,7 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
         state_dir: file.state_dir.clone(),
         members,
         accept_no_failover: file.accept_no_failover,
+        raft_preset,
         listen,
         http_headers,
         advertise,
@@ -210,7 +218,7 @@ impl Check<'_> {
     }
 
     fn address(&mut self, key: &str, text: &str) {
-        if let Err(why) = units::host_port(text) {
+        if let Err(why) = text.parse::<Address>() {
             self.problem(key, why);
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cluster_core::model::address::without_brackets;
 use cluster_core::model::{MemberKind, parameters};
 use nix::unistd::{Uid, User};
 
@@ -150,7 +151,11 @@ impl Check<'_> {
             data_dir: table.data_dir.clone(),
             wal_dir: table.wal_dir.clone(),
             socket_dir,
-            listen: table.listen.clone(),
+            listen: table
+                .listen
+                .iter()
+                .map(|host| without_brackets(host).to_owned())
+                .collect(),
             port: table.port,
             os_user,
             superuser: table.superuser.clone(),

@@ -72,7 +72,10 @@ impl Check<'_> {
             .iter()
             .map(|member| (member.name.clone(), member.kind))
             .collect();
-        let found = settings.problems_among(&kinds).into_iter();
+        let found = settings
+            .problems_among(&kinds)
+            .into_iter()
+            .chain(settings.input_problems());
         self.problems
             .extend(found.map(|text| format!("settings.{text}")));
         settings

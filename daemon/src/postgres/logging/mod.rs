@@ -1,1 +1,126 @@
-//! The server log: its location, rotation and last error.
+//! PostgreSQL's server log: where it is, what it says about a failure, and its rotation.
+//!
+//! The guard redirects the server's stderr to one file. With `logging_collector`, the log moves to the
+//! files named in `current_logfiles` partway through startup. All functions here block.
+
+mod cause;
+mod entry;
+mod monitor;
+mod rotation;
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use super::{Error, Postgres};
+
+pub(super) use cause::cause_in_stderr;
+use entry::{Entry, Format};
+pub use monitor::LogMonitor;
+
+/// Written to the stderr file before each start, so that an older error is never blamed for it.
+const START_MARKER: &str = "-- clusterd: new server process --\n";
+/// Lists the collector's open files. It outlives the server.
+const CURRENT_LOGFILES: &str = "current_logfiles";
+/// How much of the end of a log is searched for the cause of a failure.
+const TAIL_BYTES: u64 = 256 << 10;
+
+/// Whether every session's warnings reach a file, in English.
+const WARNINGS_ARE_READABLE: &str = "SELECT (current_setting('log_destination') ~* 'stderr|csvlog|jsonlog') \
+  AND NOT EXISTS (SELECT FROM (SELECT unnest(setconfig) FROM pg_db_role_setting \
+      UNION ALL SELECT name || '=' || setting FROM pg_settings WHERE name = 'log_min_messages') AS s(item) \
+    WHERE item ~* '^(lc_messages=(?!$|c$|c[.]|posix$|en_)|log_min_messages=(error|log|fatal|panic))')";
+
+impl Postgres {
+    /// Marks the beginning of a new server's output.
+    pub(super) fn prepare_log(&self) -> Result<(), Error> {
+        let path = self.output_file();
+        let mut file = OpenOptions::new()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(&path)
+            .and_then(|file| self.owner().take(&path).map(|()| file))
+            .map_err(|source| Error::File {
+                verb: "open",
+                path,
+                source,
+            })?;
+        // Neither is worth failing a start for: both only make a later error message more precise.
+        let _ = file.write_all(START_MARKER.as_bytes());
+        let _ = fs::remove_file(self.data_path(CURRENT_LOGFILES));
+        Ok(())
+    }
+
+    /// The error that ended the most recently started server, such as `FATAL:  could not ...`.
+    /// `None` if the log does not show one.
+    pub fn failure_cause(&self) -> Option<String> {
+        cause::find(&self.latest_entries())
+    }
+
+    /// Like [`Postgres::failure_cause`], but only for a server that failed before recovery began.
+    pub(super) fn failure_before_recovery(&self) -> Option<String> {
+        let entries = self.latest_entries();
+        let began_recovery = |entry: &Entry| entry.message.starts_with("database system was ");
+        cause::find(&entries).filter(|_| !entries.iter().any(began_recovery))
+    }
+
+    /// Whether [`LogMonitor`] can see the warnings of all sessions.
+    ///
+    /// # Errors
+    /// The server does not answer.
+    pub async fn warnings_are_readable(&self) -> Result<bool, Error> {
+        let session = self.session().await?;
+        let row = session.query_one(self.limits().statement, WARNINGS_ARE_READABLE, &[]);
+        Ok(row.await?.get(0))
+    }
+
+    /// The last entries of the most recently started server.
+    fn latest_entries(&self) -> Vec<Entry> {
+        let output = self.output_file();
+        let files = [rotation::archive(&output, 1), output];
+        let text: String = files.iter().flat_map(|path| tail(path)).collect();
+        let latest = text.rsplit(START_MARKER).next().unwrap_or_default();
+        let mut entries = Format::Stderr.entries(latest);
+        if let Some((format, path)) = collector_file(&self.options().data_dir) {
+            // The collector appends to an existing file of the same name.
+            let mut collected = format.entries(&tail(&path).unwrap_or_default());
+            let is_start = |entry: &Entry| entry.message.starts_with("starting PostgreSQL");
+            let start = collected.iter().rposition(is_start).unwrap_or(0);
+            entries.extend(collected.drain(start..));
+        }
+        entries
+    }
+}
+
+/// One of the files that the collector writes. Each of them receives every message.
+fn collector_file(data_dir: &Path) -> Option<(Format, PathBuf)> {
+    let text = fs::read_to_string(data_dir.join(CURRENT_LOGFILES)).ok()?;
+    let (destination, path) = text.lines().next()?.split_once(' ')?;
+    Some((Format::of_destination(destination)?, data_dir.join(path)))
+}
+
+/// Whether a value of `log_destination` includes a file.
+pub(super) fn includes_file(log_destination: &str) -> bool {
+    let mut destinations = log_destination.split(',');
+    destinations.any(|name| Format::of_destination(name).is_some())
+}
+
+/// Messages are in the encoding of their database, so a log need not be UTF-8.
+fn tail(path: &Path) -> io::Result<String> {
+    let mut file = open_regular(path)?;
+    let start = file.metadata()?.len().saturating_sub(TAIL_BYTES);
+    file.seek(SeekFrom::Start(start))?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// A log may be a pipe to a log shipper. Reading it would block or steal messages.
+fn open_regular(path: &Path) -> io::Result<File> {
+    if !path.metadata()?.is_file() {
+        return Err(io::Error::other("the log is not a regular file"));
+    }
+    File::open(path)
+}

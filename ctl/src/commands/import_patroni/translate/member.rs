@@ -1,5 +1,6 @@
 //! What is about one member: its name and addresses, tags, log and watchdog.
 
+use cluster_core::model::address::Address;
 use toml::{Table, Value};
 
 use crate::commands::import_patroni::source::Source;
@@ -60,10 +61,13 @@ impl Translated {
             self.put("advertise", "http", address);
         }
         if let Some(address) = postgresql.text("connect_address") {
-            self.put("advertise", "postgres", with_port(&address, "5432"));
+            self.put("advertise", "postgres", with_port(&address, 5432));
         }
         if let Some(listen) = postgresql.text("listen") {
-            let (hosts, port) = listen.rsplit_once(':').unwrap_or((&listen, "5432"));
+            let (hosts, port) = listen
+                .rsplit_once(':')
+                .filter(|_| !listen.ends_with(']'))
+                .unwrap_or((&listen, "5432"));
             let hosts: Vec<Value> = hosts.split(',').map(|host| host.trim().into()).collect();
             self.put("postgres", "listen", hosts);
             match port.parse::<i64>() {
@@ -237,10 +241,8 @@ pub fn our_name(name: &str) -> String {
     name.chars().take(31).collect()
 }
 
-fn with_port(address: &str, port: &str) -> String {
-    if address.contains(':') {
-        address.to_owned()
-    } else {
-        format!("{address}:{port}")
-    }
+/// Anything else, such as `*:8008`, is kept for `clusterd --check-config` to report.
+fn with_port(text: &str, port: u16) -> String {
+    Address::with_default_port(text, port)
+        .map_or_else(|_| text.to_owned(), |address| address.to_string())
 }

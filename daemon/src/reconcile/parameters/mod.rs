@@ -1,16 +1,20 @@
 //! PostgreSQL follows the settings by itself: parameters, who may connect, and what waits for a restart.
 
+mod checks;
+mod host_names;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::model::member::Refusal;
 use cluster_core::model::settings::{Role, Settings};
-use cluster_core::model::{MemberName, PostgresStatus};
+use cluster_core::model::{ClusterState, MemberName, PostgresStatus};
 use tokio::time::{sleep, timeout};
 
 use crate::postgres::{AccessLines, ConfigInputs};
 
+use super::neighbours::member_addresses;
 use super::probes::Chores;
 
 /// How often is compared when nothing is new, and after a failure.
@@ -40,6 +44,16 @@ pub fn of(me: &MemberName, settings: &Settings, role: Role) -> FromSettings {
         },
         keeps_sessions: settings.keep_standby_sessions,
     }
+}
+
+/// The configuration that every server starts with: no upstream, no clients.
+pub fn start_inputs(me: &MemberName, state: &ClusterState) -> ConfigInputs {
+    let mut inputs = ConfigInputs {
+        members: member_addresses(me, state),
+        ..ConfigInputs::default()
+    };
+    of(me, &state.settings, Role::Standby).put(&mut inputs);
+    inputs
 }
 
 impl FromSettings {
@@ -79,6 +93,9 @@ fn without_roles(mut refusal: Refusal, settings: &Settings) -> Option<Refusal> {
 impl Chores {
     /// Changed settings reach a running server within moments, and so do those of its new role.
     pub(super) async fn follow_settings(mut self) {
+        tokio::spawn(self.clone().follow_host_names());
+        tokio::spawn(self.clone().check_startable());
+        tokio::spawn(self.clone().check_data_directory());
         let mut is_compared = false;
         loop {
             self.state.borrow_and_update();
@@ -116,6 +133,12 @@ impl Chores {
         if is_current && wanted.is_in(&self.postgres.inputs()) {
             *is_compared = true;
             return Ok(());
+        }
+        for problem in state.settings.input_problems() {
+            tracing::warn!(
+                problem,
+                "a stored setting is no longer supported; remove it"
+            );
         }
         self.postgres
             .edit_config(|inputs| wanted.put(inputs))

@@ -1,17 +1,26 @@
 //! Checks parameters with the server's own parser before anything is applied (hazards L2).
 
+pub(super) mod conf_file;
+mod host;
+mod start_check;
+mod startable;
+
 use std::collections::BTreeMap;
 
-use super::conninfo::quote_setting;
 use super::options::ConfigInputs;
 use super::{Error, Postgres, durable_file, sql};
+
+pub use super::config_files::unmanaged_auto_conf;
+pub use start_check::StartCheck;
+pub(super) use start_check::blocking;
+pub use startable::LastPassed;
 
 impl Postgres {
     /// Every problem with these parameters as this server would get them, with the member's own and the
     /// defaults; empty means good.
     ///
     /// The programs read them as a configuration file of a server that does not exist, so nothing
-    /// running is touched; values that only a start can refuse (an unknown library) are not found.
+    /// running is touched. Whether the host has enough memory is left to the next start.
     pub async fn validate_parameters(&self, inputs: &ConfigInputs) -> Result<Vec<String>, Error> {
         let mut problems = self.refuse_managed(inputs);
         if !problems.is_empty() {
@@ -27,6 +36,9 @@ impl Postgres {
             problems.extend(found);
             let before = wanted.len();
             wanted.retain(|name, _| !unknown.iter().any(|other| other.eq_ignore_ascii_case(name)));
+            if problems.is_empty() {
+                problems.extend(self.new_start_problem(inputs).await?);
+            }
             if wanted.len() == before {
                 return Ok(problems);
             }
@@ -79,10 +91,7 @@ impl Postgres {
         let place = self.state_path("validate");
         durable_file::make_directory(&place, self.owner())?;
         let file = place.join("postgresql.conf");
-        let text: String = wanted
-            .iter()
-            .map(|(name, value)| format!("{name} = {}\n", quote_setting(value)))
-            .collect();
+        let text = conf_file::render(wanted);
         durable_file::write(&file, text.as_bytes(), 0o600, self.owner())?;
         durable_file::write(
             &place.join("postgresql.auto.conf"),
@@ -97,6 +106,7 @@ impl Postgres {
             place.display().to_string(),
             "-c".to_owned(),
             format!("config_file={}", file.display()),
+            "--log_destination=stderr".to_owned(),
         ];
         let output = self.read_tool("postgres", &args).await?;
         let mut problems: Vec<String> = output.stderr.lines().filter_map(problem).collect();

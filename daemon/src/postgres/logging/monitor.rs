@@ -1,0 +1,171 @@
+//! Follows the log to count cancelled waits for synchronous replication, and rotates what it has read.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::entry::Format;
+use super::{Postgres, collector_file, open_regular, rotation};
+
+/// The warning for a commit that was reported to its client without a standby's acknowledgement.
+const CANCELLED: &str = "canceling wait for synchronous replication";
+/// Longer lines are read in parts.
+const LINE_BYTES: u64 = 1 << 20;
+
+/// Read positions in the stderr file and the collector's files.
+#[derive(Clone, Debug)]
+pub struct LogMonitor {
+    output: PathBuf,
+    data_dir: PathBuf,
+    output_offset: u64,
+    collector: Option<(Format, PathBuf)>,
+    /// By inode, because another tool may rename the collector's files.
+    offsets: BTreeMap<u64, u64>,
+    cancelled_waits: u64,
+}
+
+impl LogMonitor {
+    /// A monitor for this server's log.
+    pub fn new(postgres: &Postgres) -> LogMonitor {
+        LogMonitor {
+            output: postgres.output_file(),
+            data_dir: postgres.options().data_dir.clone(),
+            output_offset: 0,
+            collector: None,
+            offsets: BTreeMap::new(),
+            cancelled_waits: 0,
+        }
+    }
+
+    /// The number of cancelled waits found so far.
+    pub fn cancelled_waits(&self) -> u64 {
+        self.cancelled_waits
+    }
+
+    /// Advances to the end of the log. New messages are skipped unless `count` is set.
+    ///
+    /// # Errors
+    /// A file could not be read or rotated, so the count may be too low.
+    pub fn poll(&mut self, count: bool) -> io::Result<()> {
+        let output = self.poll_output(count);
+        self.poll_collector(count).and(output)
+    }
+
+    fn poll_output(&mut self, count: bool) -> io::Result<()> {
+        let path = self.output.clone();
+        self.output_offset = if count {
+            self.scan(&path, Format::Stderr, self.output_offset)?
+        } else {
+            path.metadata().map_or(0, |file| file.len())
+        };
+        self.output_offset -= rotation::rotate(&path, self.output_offset, rotation::ARCHIVE_BYTES)?;
+        Ok(())
+    }
+
+    fn poll_collector(&mut self, count: bool) -> io::Result<()> {
+        let previous = std::mem::replace(&mut self.collector, collector_file(&self.data_dir));
+        let Some((format, current)) = self.collector.clone() else {
+            return Ok(());
+        };
+        // Files of another format or directory hold messages that are old or already counted.
+        let previous = previous
+            .filter(|(old, path)| count && *old == format && path.parent() == current.parent());
+        let known = self.offsets.clone();
+        let files = if previous == self.collector {
+            vec![current]
+        } else {
+            // The collector may have rotated several times since the last poll.
+            let files = same_format(&current)?;
+            self.offsets.clear();
+            files
+        };
+        for path in files {
+            let file = path.metadata().inspect_err(|_| self.collector = None)?;
+            let mut offset = file.len();
+            if previous.is_some() {
+                let from = known.get(&file.ino()).copied().unwrap_or(0);
+                offset = self
+                    .scan(&path, format, from)
+                    .inspect_err(|_| self.collector = None)?;
+            }
+            self.offsets.insert(file.ino(), offset);
+        }
+        Ok(())
+    }
+
+    /// Reads the complete lines after `from`, and returns where they end.
+    fn scan(&mut self, path: &Path, format: Format, from: u64) -> io::Result<u64> {
+        let mut file = open_regular(path)?;
+        let end = file.metadata()?.len();
+        // A file that shrank was truncated.
+        let mut offset = if from > end { 0 } else { from };
+        file.seek(SeekFrom::Start(offset))?;
+        let mut reader = BufReader::new(file.take(end - offset));
+        let mut line = Vec::new();
+        loop {
+            line.clear();
+            let length = (&mut reader)
+                .take(LINE_BYTES)
+                .read_until(b'\n', &mut line)? as u64;
+            if !line.ends_with(b"\n") && length < LINE_BYTES {
+                return Ok(offset);
+            }
+            offset += length;
+            let is_cancelled = format
+                .parse(&String::from_utf8_lossy(&line))
+                .is_some_and(|entry| {
+                    entry.severity == "WARNING" && entry.message.starts_with(CANCELLED)
+                });
+            self.cancelled_waits += u64::from(is_cancelled);
+        }
+    }
+}
+
+/// `current` and the files beside it that have its extension.
+fn same_format(current: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = current.parent().unwrap_or(current).read_dir()?;
+    let mut paths = entries
+        .map(|entry| Ok(entry?.path()))
+        .collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension() == current.extension());
+    Ok(paths)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn cancelled_waits_are_counted_once_across_truncation_and_rotation() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let write = |name: &str, text: &str| fs::write(directory.path().join(name), text);
+        let mut monitor = LogMonitor {
+            output: directory.path().join("stderr"),
+            data_dir: directory.path().to_owned(),
+            output_offset: 0,
+            collector: None,
+            offsets: BTreeMap::new(),
+            cancelled_waits: 0,
+        };
+        let mut count = || monitor.poll(true).map(|()| monitor.cancelled_waits());
+        let line = format!("WARNING:  {CANCELLED}\n");
+        write(
+            "stderr",
+            &format!("{line}LOG:  {line}{line}{}", line.trim_end()),
+        )?;
+        assert_eq!((count()?, count()?), (2, 2));
+        write("stderr", &line)?;
+        write("a.log", &line)?;
+        write("current_logfiles", "stderr a.log\n")?;
+        assert_eq!(count()?, 3, "the collector's existing messages are old");
+        for name in ["a.log", "b.log", "c.log"] {
+            write(name, &line.repeat(2))?;
+        }
+        write("current_logfiles", "stderr c.log\n")?;
+        assert_eq!((count()?, count()?), (8, 8));
+        Ok(())
+    }
+}

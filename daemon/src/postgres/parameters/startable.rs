@@ -1,0 +1,125 @@
+//! Whether this member's server would start with its current configuration.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::postgres::{ConfigInputs, Error, Postgres, sql};
+
+use super::host;
+use super::start_check::{StartCheck, blocking};
+
+/// `postgres` is run at least this often, for changes that the fingerprint does not cover.
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// The configuration that last passed. Testing it again costs only a few `stat` calls.
+#[derive(Debug, Default)]
+pub struct LastPassed(Option<(String, Instant)>);
+
+impl Postgres {
+    /// Why a restart of the running server would fail or lock clients out, if it would.
+    ///
+    /// # Errors
+    /// The check could not be completed.
+    pub async fn restart_problem(&self, last: &mut LastPassed) -> Result<Option<String>, Error> {
+        let postgres = self.clone();
+        let inspected = blocking(move || {
+            let options = postgres.options();
+            let problem = host::data_directory_problem(&options.data_dir, postgres.owner().uid)
+                .or_else(|| host::unwritable("socket directory", &options.socket_dir));
+            if let Some(problem) = problem {
+                return Err(problem);
+            }
+            let check = postgres
+                .start_check(&postgres.inputs())
+                .map_err(|error| crate::telemetry::chain(&error))?;
+            Ok((
+                fingerprint(&check) + &postgres.hba(&postgres.inputs()),
+                check,
+            ))
+        });
+        let (fingerprint, check) = match inspected.await? {
+            Ok(inspected) => inspected,
+            Err(problem) => return Ok(Some(problem)),
+        };
+        if matches!(&last.0, Some((passed, at)) if *passed == fingerprint && at.elapsed() < MAX_AGE)
+        {
+            return Ok(None);
+        }
+        last.0 = None;
+        let turn = self.inner.validating.lock().await;
+        if let Some(problem) = check.start_problem().await? {
+            return Ok(Some(problem));
+        }
+        drop(turn);
+        let session = self.session().await?;
+        let rows = session
+            .query(self.limits().statement, sql::HBA_PROBLEMS, &[])
+            .await?;
+        if let Some(row) = rows.first() {
+            let (line, error): (i32, String) = (row.get("line_number"), row.get("error"));
+            return Ok(Some(format!("pg_hba.conf line {line}: {error}")));
+        }
+        last.0 = Some((fingerprint, Instant::now()));
+        Ok(None)
+    }
+
+    /// What would prevent a start with `inputs`. A problem that exists already must not block other
+    /// changes, and is left out. The caller holds the `validating` lock.
+    pub(super) async fn new_start_problem(
+        &self,
+        inputs: &ConfigInputs,
+    ) -> Result<Option<String>, Error> {
+        // Without data, the first start is the test.
+        if self.any_marker().is_some() || !self.data_path("global/pg_control").exists() {
+            return Ok(None);
+        }
+        let Some(problem) = self.start_check(inputs)?.config_problem().await? else {
+            return Ok(None);
+        };
+        let existing = self.start_check(&self.inputs())?.config_problem().await?;
+        Ok((existing.as_ref() != Some(&problem)).then_some(problem))
+    }
+
+    fn start_check(&self, inputs: &ConfigInputs) -> Result<StartCheck, Error> {
+        let options = self.options();
+        Ok(StartCheck {
+            bin_dir: options.bin_dir.clone(),
+            major: self.major(),
+            os_user: options.os_user.clone(),
+            data_dir: options.data_dir.clone(),
+            scratch: self.state_path("start-check"),
+            parameters: self.user_parameters(inputs),
+            auto_conf: crate::postgres::config_files::unmanaged_auto_conf(&options.data_dir)?,
+        })
+    }
+}
+
+/// Changes with the configuration, and with the files that it is known to depend on.
+fn fingerprint(check: &StartCheck) -> String {
+    let installed = ["postgres", "../lib", "../lib/postgresql"];
+    let mut paths: Vec<PathBuf> = installed.map(|name| check.bin_dir.join(name)).into();
+    paths.extend(check.tls_files().into_iter().map(|(_, path)| path));
+    let effective = check.effective();
+    let lists = [
+        "shared_preload_libraries",
+        "dynamic_library_path",
+        "log_directory",
+    ];
+    for list in lists.iter().filter_map(|name| effective.get(*name)) {
+        for item in list.split([',', ':']) {
+            let path = check.data_dir.join(item.trim_matches([' ', '"']));
+            paths.extend([path.with_extension("so"), path]);
+        }
+    }
+    let version = |path: &PathBuf| {
+        let file = path.metadata().ok()?;
+        Some((file.ino(), file.ctime(), file.ctime_nsec()))
+    };
+    format!(
+        "{check:?} {:?}",
+        paths.iter().map(version).collect::<Vec<_>>()
+    )
+}

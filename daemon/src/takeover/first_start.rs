@@ -1,0 +1,95 @@
+//! Replaces the old server process with one under the guard, or restarts the old server.
+//!
+//! The new server starts in recovery, with no upstream and no clients, before the member records the
+//! data as its own. Until then it has written no WAL, so going back is always safe.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::postgres::Error;
+use crate::reconcile::parameters::start_inputs;
+
+use super::Looked;
+use super::handover::{Place, STOP_LIMIT};
+use super::way_back::KEPT;
+
+/// A server that is still in recovery after this time has accepted its configuration.
+const START_LIMIT: Duration = Duration::from_secs(10);
+
+/// Starts the guard, or waits for it. It must not start while the old server runs.
+pub type StartGuard = for<'a> fn(&'a Config) -> BoxFuture<'a, anyhow::Result<()>>;
+
+/// Marks the error of a takeover after which the old server runs as a child of this process.
+#[derive(Debug, thiserror::Error)]
+#[error("the takeover failed, and the old server was restarted with its own configuration")]
+pub struct RolledBack;
+
+/// Returns how long the old server took to stop.
+pub(super) async fn replace_server(
+    looked: &Looked,
+    place: &Place<'_>,
+    start_guard: StartGuard,
+) -> anyhow::Result<Duration> {
+    let began = Instant::now();
+    if let Err(error) = looked.old.stop(STOP_LIMIT).await {
+        place.postgres.drop_kept_import()?;
+        return Err(error).context("the old server did not stop; its directory is unchanged");
+    }
+    let stop = began.elapsed();
+    let Err(error) = start(looked, place, start_guard).await else {
+        return Ok(stop);
+    };
+    Err(match roll_back(looked, place).await {
+        Ok(()) => error.context(RolledBack),
+        Err(second) => error.context(format!(
+            "the takeover failed, and the old server could not be restarted ({second:#}); follow {}",
+            place.config.state_dir.join(KEPT).join("way-back.txt").display()
+        )),
+    })
+}
+
+async fn start(looked: &Looked, place: &Place<'_>, start_guard: StartGuard) -> anyhow::Result<()> {
+    let Place {
+        config,
+        postgres,
+        store,
+        ..
+    } = *place;
+    let found = postgres.control_data().await?.state;
+    let clean = if looked.is_standby() {
+        "shut down in recovery"
+    } else {
+        "shut down"
+    };
+    ensure!(
+        found == clean,
+        "the old server did not stop cleanly: its state is `{found}`"
+    );
+    start_guard(config).await?;
+    let inputs = start_inputs(&config.name, &store.state().state);
+    postgres.start_standby(&inputs).await?;
+    match postgres.wait_answering(START_LIMIT).await {
+        Ok(()) | Err(Error::TimedOut { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn roll_back(looked: &Looked, place: &Place<'_>) -> anyhow::Result<()> {
+    let kept = place.config.state_dir.join(KEPT);
+    place
+        .postgres
+        .undo_takeover(&kept, looked.is_standby())
+        .await?;
+    let log = kept.join("restarted.log");
+    let restarted = looked.old.restart(
+        &place.postgres.options().os_user,
+        &looked.facts.config_file,
+        &log,
+        STOP_LIMIT,
+    );
+    Ok(restarted.await?)
+}

@@ -1,0 +1,143 @@
+//! Has PostgreSQL test a configuration before it is used for a takeover or a reload.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder};
+use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt;
+
+use anyhow::Context;
+use cluster_core::model::settings::Role;
+use cluster_core::model::{Settings, access};
+
+use crate::config::{Config, PostgresConfig};
+use crate::postgres::parameters::{StartCheck, unmanaged_auto_conf};
+use crate::postgres::programs_major;
+
+use super::checks::refuse;
+use super::{Looked, look, own_postgres};
+
+/// A check whose scratch directory is removed afterwards.
+struct Temporary(StartCheck);
+
+impl Temporary {
+    async fn new(config: &Config, own: &PostgresConfig) -> anyhow::Result<Temporary> {
+        let major = programs_major(&own.bin_dir, &own.os_user).await?;
+        let name = format!("clusterd-check-{:016x}", rand::random::<u64>());
+        let scratch = [
+            std::env::temp_dir().join(&name),
+            config.state_dir.join(&name),
+        ]
+        .into_iter()
+        .find(|path| DirBuilder::new().mode(0o700).create(path).is_ok())
+        .context("could not create a temporary directory")?;
+        Ok(Temporary(StartCheck {
+            bin_dir: own.bin_dir.clone(),
+            major,
+            os_user: own.os_user.clone(),
+            data_dir: own.data_dir.clone(),
+            scratch,
+            parameters: BTreeMap::new(),
+            auto_conf: String::new(),
+        }))
+    }
+
+    fn set(&mut self, parameters: &BTreeMap<String, String>) {
+        for (name, value) in parameters {
+            self.0
+                .parameters
+                .insert(name.to_ascii_lowercase(), value.clone());
+        }
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0.scratch);
+    }
+}
+
+/// What PostgreSQL rejects in `[postgres.parameters]` and, once there is data, in `postgres.hba`.
+///
+/// # Errors
+/// PostgreSQL could not be run.
+pub async fn config_problems(config: &Config) -> anyhow::Result<Vec<String>> {
+    let mut problems = Vec::new();
+    let Some(own) = &config.postgres else {
+        return Ok(problems);
+    };
+    let mut check = Temporary::new(config, own).await?;
+    check.set(&own.parameters);
+    let problem = check.0.value_problem().await?;
+    problems.extend(problem.map(|problem| format!("postgres.parameters: {problem}")));
+    if own.data_dir.join("global/pg_control").exists() {
+        let problem = check.0.hba_problem(&self_contained(&own.hba)).await?;
+        problems.extend(problem.map(|problem| format!("postgres.hba: {problem}")));
+    }
+    Ok(problems)
+}
+
+/// Inspects the old server, and adds a refusal for each reason why it would not start under clusterd.
+pub(super) async fn inspect(config: &Config, settings: &Settings) -> anyhow::Result<Looked> {
+    let mut looked = look(config).await?;
+    if !looked.findings.refused.is_empty() {
+        return Ok(looked);
+    }
+    let own = own_postgres(config)?;
+    let imported = &looked.findings.imported;
+    let mut check = Temporary::new(config, own).await?;
+    check.0.auto_conf = unmanaged_auto_conf(&own.data_dir)?;
+    let mut hba = [self_contained(&own.hba), imported.hba.clone()].concat();
+    let mut problems = Vec::new();
+    for role in [Role::Standby, Role::Primary] {
+        check.0.parameters = imported.parameters.clone();
+        check.set(&settings.parameters_of(role));
+        check.set(&own.parameters);
+        check.set(&settings.parameters_of_member(&config.name));
+        problems.extend(check.0.start_problem().await?);
+        hba.extend(
+            settings
+                .access_of(role, true)
+                .into_iter()
+                .map(|(_, line)| line),
+        );
+    }
+    problems.dedup();
+    problems.extend(check.0.hba_problem(&hba).await?);
+    problems.extend(listen_problem(own, looked.old.port));
+    for problem in problems {
+        refuse(
+            &mut looked.findings.refused,
+            format!("PostgreSQL would not start under clusterd: {problem}"),
+            "correct it in this config file or in the old server's configuration",
+        );
+    }
+    Ok(looked)
+}
+
+/// A file that a line refers to would not be found from the scratch directory.
+fn self_contained(hba: &[String]) -> Vec<String> {
+    hba.iter()
+        .filter(|line| !access::refers_to_file(line))
+        .cloned()
+        .collect()
+}
+
+/// PostgreSQL starts if it can listen on at least one address.
+fn listen_problem(own: &PostgresConfig, old_port: u16) -> Option<String> {
+    let port = if own.port == old_port { 0 } else { own.port };
+    let mut problem = None;
+    for host in own
+        .listen
+        .iter()
+        .flat_map(|hosts| hosts.split(','))
+        .map(str::trim)
+    {
+        let address = if host == "*" { "0.0.0.0" } else { host };
+        let error = TcpListener::bind((address, port)).err()?;
+        problem = Some(format!(
+            "could not listen on {host}, port {}: {error}",
+            own.port
+        ));
+    }
+    problem
+}
