@@ -211,7 +211,7 @@ impl Postgres {
         loop {
             tokio::select! {
                 ended = &mut run => {
-                    let said = durable_file::read(&output).ok().flatten().unwrap_or_default();
+                    let said = durable_file::read_lossy(&output).ok().flatten().unwrap_or_default();
                     let now = last_progress(&said).unwrap_or(*progress.borrow());
                     if ended.is_err() && said.contains(NO_SPACE) {
                         remove_tree(place)?;
@@ -225,7 +225,7 @@ impl Postgres {
                     return Ok(());
                 }
                 _ = tick.tick() => {
-                    let said = durable_file::read(&output).ok().flatten().unwrap_or_default();
+                    let said = durable_file::read_lossy(&output).ok().flatten().unwrap_or_default();
                     let Some(now) = last_progress(&said) else { continue };
                     progress.send_replace(now);
                     let needs = now.total_bytes.unwrap_or(0).saturating_sub(now.done_bytes);

@@ -307,10 +307,7 @@ impl Postgres {
             line("max_standby_streaming_delay", "0");
             line("max_standby_archive_delay", "0");
         }
-        let conninfo = inputs
-            .upstream
-            .as_ref()
-            .map(|up| conninfo::streaming(self.options(), up));
+        let conninfo = inputs.upstream.as_ref().map(|up| self.primary_conninfo(up));
         let slot = inputs.upstream.as_ref().and_then(|up| up.slot.clone());
         let conninfo = conninfo.unwrap_or_default();
         let only_named = inputs.upstream.as_ref().is_some_and(|up| up.only_named);

@@ -279,7 +279,7 @@ impl Postgres {
             .filter_map(|entry| entry.file_name().into_string().ok())
         {
             if let Some(timeline) = timeline_of_history(&name)
-                && let Some(text) = durable_file::read(&wal.join(&name))?
+                && let Some(text) = durable_file::read_lossy(&wal.join(&name))?
             {
                 found.push((timeline, text));
             }
@@ -335,7 +335,7 @@ impl Postgres {
     /// The ancestors of a timeline, oldest first; nothing without a history file.
     pub(super) fn history_of(&self, timeline: TimelineId) -> Result<Vec<HistoryLine>, Error> {
         let path = self.data_path("pg_wal").join(timeline.history_file());
-        let text = durable_file::read(&path)?;
+        let text = durable_file::read_lossy(&path)?;
         Ok(text
             .and_then(|text| parse_history(&text))
             .unwrap_or_default())

@@ -52,7 +52,8 @@ impl Postgres {
         if self.data_path(FILE).exists() {
             return Ok(());
         }
-        let text = durable_file::read(&self.data_path("postgresql.conf"))?.unwrap_or_default();
+        let text =
+            durable_file::read_lossy(&self.data_path("postgresql.conf"))?.unwrap_or_default();
         let mut parameters = conf_file::parse(&text);
         parameters.retain(|name, value| keep(name) && parameters::problem(name, value).is_none());
         self.keep_import(&Imported {

@@ -17,6 +17,7 @@
 //! | `old_server`, `old_facts`, `old_standby`, `old_pace`, `import` | a server that somebody else runs here, and what is taken over of it |
 //! | `backup` | copy itself as archives; hand WAL to the archive again |
 //! | `aside`, `rebuilt` | its data directory moved aside, and back; a copy of the repository in its place |
+//! | `logging`, `mounts` | the server log; directories that are mount points |
 //! | `tablespaces` | what lies outside of the data directory moves with it |
 //! | `slots`, `probe`, `parameters`, `collations`, `end_of_wal`, `flushed`, `line` | what their names say |
 //! | `data_dir`, `config_files`, `hba`, `access`, `conninfo`, `control_data` | files and their words |

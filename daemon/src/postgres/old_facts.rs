@@ -247,7 +247,7 @@ impl OldFacts {
 
 /// The lines of a file that say something.
 fn lines_of(path: &Path) -> Result<Vec<String>, Error> {
-    let text = durable_file::read(path)?.unwrap_or_default();
+    let text = durable_file::read_lossy(path)?.unwrap_or_default();
     let says = |line: &&str| !line.is_empty() && !line.starts_with('#');
     Ok(text
         .lines()

@@ -15,8 +15,9 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Config;
 
+use super::session::superuser_options;
 use super::sql::Session;
-use super::{Error, durable_file, logging, tool};
+use super::{Error, Major, durable_file, logging, tool, version};
 
 /// How often a wait looks again: it is part of the gap that clients see.
 const STEP: Duration = Duration::from_millis(2);
@@ -112,6 +113,8 @@ impl OldServer {
         superuser: &str,
         database: &str,
     ) -> Result<Session, Error> {
+        let text = durable_file::read(&self.data_dir.join("PG_VERSION"))?.unwrap_or_default();
+        let major = Major::parse(&text).unwrap_or(version::OLDEST);
         let mut config = Config::new();
         match &self.socket_dir {
             Some(directory) => config.host_path(directory),
@@ -123,10 +126,7 @@ impl OldServer {
             .dbname(database)
             .application_name("clusterd")
             .connect_timeout(CONNECT_LIMIT)
-            .options(
-                "-c synchronous_commit=local -c search_path=pg_catalog -c statement_timeout=0 \
-                 -c default_transaction_read_only=off",
-            );
+            .options(superuser_options(major, Duration::ZERO));
         Session::open(&config, CONNECT_LIMIT).await
     }
 

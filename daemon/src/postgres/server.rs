@@ -2,7 +2,6 @@
 //!
 //! There is no other start than `start_standby`: a primary is a standby that was promoted.
 
-use std::io::{Read, Seek, SeekFrom};
 use std::time::Duration;
 
 use cluster_core::model::{Lsn, PostgresStatus, parameters};
@@ -17,9 +16,6 @@ use super::{Error, Postgres, lock, processes, sql};
 
 /// The file the guard appends PostgreSQL's output to.
 const OUTPUT: &str = "postgresql.log";
-
-/// Bytes of output after which the next start begins a new file.
-const OUTPUT_LIMIT: u64 = 64 << 20;
 
 /// How often a wait looks again.
 const STEP: Duration = Duration::from_millis(10);
@@ -84,7 +80,6 @@ impl Postgres {
         let least = self.least_parameters(&control);
         self.write_foreign_start(&least)?;
         let output = self.state_path(OUTPUT);
-        self.prepare_output(&output)?;
         self.note_start(&inputs)?;
         let program = Program {
             program: self.program("postgres"),
@@ -103,19 +98,6 @@ impl Postgres {
         Ok(pid)
     }
 
-    /// The output file exists and begins anew when it has grown large; one old one is kept.
-    fn prepare_output(&self, path: &std::path::Path) -> Result<(), Error> {
-        match path.metadata() {
-            Ok(meta) if meta.len() <= OUTPUT_LIMIT => return Ok(()),
-            Ok(_) => {
-                // A log that cannot be put aside is no reason not to start.
-                let _ = std::fs::rename(path, self.state_path(&format!("{OUTPUT}.1")));
-            }
-            Err(_) => {}
-        }
-        super::durable_file::write(path, b"", 0o600, self.owner())
-    }
-
     /// Where PostgreSQL's output goes.
     pub fn output_file(&self) -> std::path::PathBuf {
         self.state_path(OUTPUT)
@@ -123,12 +105,8 @@ impl Postgres {
 
     /// `what`, with the server's last complaint if its output holds one, and where there is more.
     pub fn last_words(&self, what: &str) -> String {
-        let output = self.output_file();
-        let complaint = end_of(&output).ok().and_then(|text| {
-            let is_complaint = |line: &&str| line.contains("FATAL: ") || line.contains("PANIC: ");
-            text.lines().rev().find(is_complaint).map(str::to_owned)
-        });
-        match complaint {
+        let output = self.log_file();
+        match self.failure_cause() {
             Some(line) => format!("{what}: {line} (more in {})", output.display()),
             None => format!("{what}; see {}", output.display()),
         }
@@ -334,20 +312,4 @@ impl Postgres {
         }
         Ok(names)
     }
-}
-
-/// The last few kilobytes of a file.
-fn end_of(path: &std::path::Path) -> std::io::Result<String> {
-    let size = path.metadata()?.len();
-    output_since(path, size.saturating_sub(8192))
-}
-
-/// What a file holds from here on, at most a megabyte of it.
-pub(super) fn output_since(path: &std::path::Path, from: u64) -> std::io::Result<String> {
-    const MOST: u64 = 1 << 20;
-    let mut file = std::fs::File::open(path)?;
-    file.seek(SeekFrom::Start(from))?;
-    let mut said = Vec::new();
-    file.take(MOST).read_to_end(&mut said)?;
-    Ok(String::from_utf8_lossy(&said).into_owned())
 }

@@ -76,6 +76,12 @@ impl Postgres {
         Ok(row.await?.get(0))
     }
 
+    /// The file that holds the newest messages.
+    pub(super) fn log_file(&self) -> PathBuf {
+        collector_file(&self.options().data_dir)
+            .map_or_else(|| self.output_file(), |(_, path)| path)
+    }
+
     /// The last entries of the most recently started server.
     fn latest_entries(&self) -> Vec<Entry> {
         let output = self.output_file();
