@@ -22,8 +22,8 @@ This page is generated from the decision core (`decide/cluster.rs` and `decide/r
 const RULES_HEAD: &str = "\
 ## Rules of the leader
 
-The Raft leader asks these rules in this order, and does what the first one says that has an opinion. When none
-has, the cluster is `steady`. The name stands in logs as `rule` and in `clusterctl status`.
+The Raft leader evaluates these rules in order and follows the first that can act. A waiting rule does not block later
+ones. If none applies, the cluster is `steady`. The name appears in logs as `rule` and in `clusterctl status`.
 
 ";
 

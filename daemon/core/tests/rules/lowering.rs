@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::change::Command;
+use cluster_core::change::feature::CLEAN_RESTART;
 use cluster_core::decide::{Action, Verdict, decide_member};
 use cluster_core::model::lease::{Holder, Moment};
 use cluster_core::model::member::{Health, Pending, PendingRestart, SealReport};
@@ -175,7 +176,7 @@ impl Member {
 }
 
 #[test]
-fn a_primary_that_is_restarted_stops_cleanly_only_when_it_has_something_to_lower() {
+fn a_primary_that_is_restarted_stops_cleanly_with_or_without_something_to_lower() {
     let runs = PostgresStatus::Primary(primary(Vec::new()));
     let mut member = asked_to_restart();
     let epoch = Epoch(1);
@@ -186,7 +187,7 @@ fn a_primary_that_is_restarted_stops_cleanly_only_when_it_has_something_to_lower
         Health::default(),
     ] {
         member.health = health;
-        assert_eq!(member.acts(&runs), Action::Idle, "{:?}", member.health);
+        assert_eq!(member.acts(&runs), Action::StopForRestart { epoch });
     }
     let mut unasked = asked_to_restart();
     unasked.state = serving();
@@ -286,7 +287,9 @@ fn the_leader_revokes_a_restart_only_when_the_primary_does_not_stop_by_itself() 
     assert!(revoked(&look));
     look.report("a").health = held(STARTED, true);
     assert!(!revoked(&look), "it stops by itself");
-    let late = Duration::from_secs(31);
+look.report("a").health = Health { feature_version: Some(CLEAN_RESTART), ..Health::default() };
+assert!(!revoked(&look), "it has nothing to lower, and stops by itself");
+    let late = Duration::from_secs(601);
     look.ages.insert(RequestId("r".to_owned()), late);
     assert!(revoked(&look), "it did not");
 }
