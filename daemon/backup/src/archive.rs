@@ -197,9 +197,10 @@ pub(crate) async fn read_text(repository: &Repository, object: &str) -> Result<S
     let wanted = names::hash_of(object).unwrap_or_default().to_owned();
     let failed = streams::broken("read", object);
     let text = streams::read_object(repository, object, Some(&wanted), move |content| {
-        let mut text = String::new();
-        content.read_to_string(&mut text).map_err(failed)?;
-        Ok(text)
+        // A timeline history may name a restore point in any encoding.
+        let mut bytes = Vec::new();
+        content.read_to_end(&mut bytes).map_err(failed)?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     });
     text.await
 }

@@ -92,7 +92,7 @@ impl Search<'_> {
         // The last record of a segment may end in the next one.
         self.bring(number + 1).await?;
         let mut command = Command::new(self.waldump);
-        command.arg("--path").arg(self.room);
+        command.env("LC_ALL", "C").arg("--path").arg(self.room);
         match target {
             Target::Xid(xid) => command.arg(format!("--xid={xid}")),
             _ => command.arg("--rmgr=XLOG"),
@@ -111,7 +111,14 @@ impl Search<'_> {
                 source,
             })?;
         let _ = std::fs::remove_file(self.room.join(self.file(number)));
-        // It ends with an error wherever WAL ends.
+        // It exits with 1 wherever WAL ends. After any other failure its output is incomplete.
+        if !matches!(said.status.code(), Some(0 | 1)) {
+            return Err(Error::File {
+                verb: "run",
+                path: self.waldump.to_owned(),
+                source: std::io::Error::other(said.status.to_string()),
+            });
+        }
         let text = String::from_utf8_lossy(&said.stdout).into_owned();
         let begin = self.size.begin(number + 1);
         let places = text.lines().filter_map(|line| record(line, target));

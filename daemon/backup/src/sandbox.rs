@@ -96,7 +96,7 @@ fn last_words(log: &Path) -> String {
 
 /// Where recovery was to create a tablespace when it ended: PostgreSQL says so in one of two ways, of a directory that is there or not.
 pub fn wanted_tablespace(log: &Path) -> Option<PathBuf> {
-    let text = std::fs::read_to_string(log).ok()?;
+    let text = read_log(log).ok()?;
     let last = text.lines().rfind(|line| line.contains("FATAL"))?;
     let (before, rest) = last.split_once('"')?;
     let (path, after) = rest.rsplit_once('"')?;
@@ -108,9 +108,17 @@ pub fn wanted_tablespace(log: &Path) -> Option<PathBuf> {
     }
 }
 
+/// Reads a server log. Its lines are in the encodings of their databases, so it need not be UTF-8.
+pub fn read_log(log: &Path) -> std::io::Result<String> {
+    Ok(String::from_utf8_lossy(&std::fs::read(log)?).into_owned())
+}
+
 /// What PostgreSQL said when it ended.
 pub fn why_it_ended(log: &Path) -> String {
-    let text = std::fs::read_to_string(log).unwrap_or_default();
+    let text = match read_log(log) {
+        Ok(text) => text,
+        Err(error) => return format!("could not read {}: {error}", log.display()),
+    };
     let lines: Vec<&str> = text
         .lines()
         .filter(|line| line.contains("FATAL") || line.contains("PANIC") || line.contains("HINT"))
@@ -124,4 +132,14 @@ pub fn why_it_ended(log: &Path) -> String {
         false => "",
     };
     format!("the copy ended before the target: {last}{hint}")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_log_line_in_another_encoding_does_not_hide_the_error() {
+        let log = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&log, b"LOG:  b\xFCro\nFATAL:  the cause\n").expect("written");
+        assert!(super::why_it_ended(log.path()).contains("the cause"));
+    }
 }
