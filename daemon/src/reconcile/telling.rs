@@ -34,7 +34,11 @@ const STARTUP_LIMIT_MS: u64 = 20_000;
 impl MemberLoop {
     /// Told before anything is decided upon it, and never waited for.
     pub(super) fn tell_callbacks(&self, view: &MemberView<'_>) {
-        if !self.callbacks.is_wanted() {
+        // Without SQL the start time is approximate, and would look like a restart.
+        let actor = self.actor.as_ref();
+        if !self.callbacks.is_wanted()
+            || actor.is_some_and(|actor| actor.postgres.sql_refusal().is_some())
+        {
             return;
         }
         let epoch = view.state.epoch();

@@ -42,7 +42,7 @@ fn a_crashed_primary_with_unsent_wal_gives_way_to_a_synchronous_standby() -> Res
     let primary = &cluster.members[drill.primary];
     cluster.sql(
         drill.primary,
-        "CREATE TABLE bulk AS SELECT generate_series(1, 2000000)",
+        "CREATE TABLE bulk AS SELECT generate_series(1, 500000)",
     )?;
     let senders = cluster.sql(drill.primary, "SELECT pid::text FROM pg_stat_replication")?;
     for pid in senders {

@@ -17,10 +17,19 @@ pub const FEATURE_VERSION: u32 = 2;
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
 
+/// From this version on, the settings may contain `logging_collector` and `log_destination`.
+const LOG_DESTINATION: u32 = 2;
+
 impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::ChangeSettings { change, .. } if change.sets_log_destination() => {
+                LOG_DESTINATION
+            }
+            Command::Restored { settings, .. } if settings.sets_log_destination() => {
+                LOG_DESTINATION
+            }
             Command::Form { .. }
             | Command::Noop { .. }
             | Command::Describe { .. }

@@ -287,8 +287,14 @@ fn the_leader_revokes_a_restart_only_when_the_primary_does_not_stop_by_itself() 
     assert!(revoked(&look));
     look.report("a").health = held(STARTED, true);
     assert!(!revoked(&look), "it stops by itself");
-look.report("a").health = Health { feature_version: Some(CLEAN_RESTART), ..Health::default() };
-assert!(!revoked(&look), "it has nothing to lower, and stops by itself");
+    look.report("a").health = Health {
+        feature_version: Some(CLEAN_RESTART),
+        ..Health::default()
+    };
+    assert!(
+        !revoked(&look),
+        "it has nothing to lower, and stops by itself"
+    );
     let late = Duration::from_secs(601);
     look.ages.insert(RequestId("r".to_owned()), late);
     assert!(revoked(&look), "it did not");
