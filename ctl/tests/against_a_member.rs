@@ -978,3 +978,10 @@ async fn what_is_watched_is_shown_again_until_it_is_interrupted() {
         "it goes on"
     );
 }
+
+#[tokio::test]
+async fn doctor_does_not_pass_a_daemon_that_runs_no_checks() {
+    let output = clusterctl(&[serve(Fake::default()).await], None, &["doctor"]).await;
+    assert_ended(&output, 8, "1 of 1 checks did not pass");
+    assert!(stdout(&output).contains("unknown"));
+}

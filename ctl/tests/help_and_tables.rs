@@ -8,8 +8,8 @@ use cluster_proto::v1;
 use clusterctl::args::{Arguments, Change, Diff, Format, SetSettings, Wait};
 use clusterctl::commands::settings::{edit, revisions};
 use clusterctl::commands::{
-    dr, explain, history, list, members, overview, planned as scheduled, requests, settings,
-    snapshot, status, wait,
+    doctor, dr, explain, history, list, members, overview, planned as scheduled, requests,
+    settings, snapshot, status, wait,
 };
 use clusterctl::output::{Paint, Report};
 use clusterctl::view::{SettingsView, StatusView};
@@ -1125,4 +1125,60 @@ fn no_command_has_an_argument_named_like_a_global_one() {
     let mut found = Vec::new();
     walk(&all, &global, &mut found);
     assert_eq!(found, Vec::<String>::new());
+}
+
+#[test]
+fn doctor_shows_every_check_and_status_only_the_failed_ones() {
+    use v1::CheckResult::{Failed, Passed, Unknown, Warning};
+    let checks = [
+        (
+            "",
+            "failover",
+            Warning,
+            "the cluster is paused",
+            "resume it",
+        ),
+        ("n1", "replication-login", Passed, "", ""),
+        (
+            "n2",
+            "state-volume",
+            Failed,
+            "out of inodes",
+            "remove files",
+        ),
+        ("n3", "state-volume", Unknown, "not reported", "retry"),
+    ];
+    let checks = checks.map(|(member, name, result, message, remedy)| v1::Check {
+        name: name.to_owned(),
+        member: member.to_owned(),
+        result: result.into(),
+        message: message.to_owned(),
+        remedy: remedy.to_owned(),
+    });
+    let view = StatusView::from(&v1::Status {
+        checks: checks.to_vec(),
+        ..calm()
+    });
+    assert_golden(
+        "doctor.txt",
+        &in_every_format(&doctor::render(&view, Paint::plain())),
+    );
+    let screen = status::render(&view, None, NOW, Paint::plain()).human;
+    assert!(
+        screen.contains("out of inodes") && screen.contains("remove files"),
+        "{screen}"
+    );
+    assert!(
+        !screen.contains("login") && !screen.contains("not reported"),
+        "{screen}"
+    );
+}
+
+#[test]
+fn list_shows_an_ipv6_host_without_brackets() {
+    let mut status = calm();
+    let addresses = status.members[0].addresses.as_mut().expect("addresses");
+    addresses.postgres = "[fd00::1]:5432".to_owned();
+    let report = list::list(&StatusView::from(&status), Paint::plain());
+    assert_eq!(report.data[0]["Host"], "fd00::1");
 }

@@ -8,6 +8,7 @@ use super::Context;
 use crate::args::Wait;
 use crate::exit::{Kind, Stop};
 use crate::output::Report;
+use crate::quorum::best_member;
 use crate::view::{MemberView, StatusView};
 
 /// Between two looks.
@@ -36,8 +37,10 @@ pub async fn until(
     let mut missing = Vec::new();
     let mut last_stop = None;
     loop {
-        match tokio::time::timeout_at(deadline, context.status()).await {
-            Ok(Ok(status)) => {
+        // No warning about a stale view: that is normal while members start.
+        match tokio::time::timeout_at(deadline, best_member(&context.client)).await {
+            Ok(Ok((_, status))) => {
+                let status = StatusView::from(&status);
                 last_stop = None;
                 missing = unmet(&status);
                 if missing.is_empty() {

@@ -3,8 +3,11 @@
 
 use std::time::Duration;
 
+use cluster_core::decide::explain::{Obstacle, Outcome, checks, obstacle};
 use cluster_core::decide::reason::Reason;
 use cluster_core::decide::{Confirming, Survivable, blocked, confirming, decide_cluster};
+use cluster_core::model::check::lease_survives;
+use cluster_core::model::lease::Preset;
 use cluster_core::model::member::Member;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::view::Seen;
@@ -292,4 +295,106 @@ fn the_history_says_who_confirms_and_what_may_be_lost_under_each_rule() {
     assert_eq!(told(2, &["b", "c", "d"]).as_deref(), Some(two));
     let nobody = "rule 3: 0 of []; commits wait for nobody";
     assert_eq!(told(0, &[]).as_deref(), Some(nobody));
+}
+
+/// The result of one readiness check. `member` is empty for the cluster.
+fn outcome(look: &Look, member: &str, check: &str) -> Outcome {
+    let voters: Vec<NodeId> = look
+        .state
+        .members
+        .values()
+        .map(|member| member.node)
+        .collect();
+    let member = member.parse().ok();
+    let mut all = look.asked(&voters, checks).into_iter();
+    all.find(|found| found.name == check && found.member == member)
+        .expect(check)
+        .outcome
+}
+
+#[test]
+fn a_failover_has_an_obstacle_exactly_when_the_primary_may_not_be_lost() {
+    for (n, k) in (1..=4).flat_map(|n| (0..=n).map(move |k| (n, k))) {
+        let voters: Vec<NodeId> = (0..=u64::from(n)).map(NodeId).collect();
+        let mut look = of(n as usize, k);
+        for next in &["b", "c", "d", "e"][..n as usize] {
+            let may_be_lost = look
+                .asked(&voters, confirming)
+                .survivable
+                .with_primary
+                .is_some();
+            let found = look.asked(&voters, obstacle);
+            assert_eq!(
+                found.is_none(),
+                may_be_lost,
+                "{k} of {n}, silent before {next}: {found:?}"
+            );
+            look.silent(next);
+        }
+    }
+}
+
+#[test]
+fn a_synchronous_standby_without_its_daemon_fails_the_failover_check() {
+    let mut look = of(4, 1);
+    assert_eq!(outcome(&look, "", "failover"), Outcome::Passed);
+    look.silent("e");
+    assert_eq!(
+        look.asked(&[], obstacle),
+        Some(Obstacle::CannotSeal(vec![name("e")]))
+    );
+    assert_eq!(outcome(&look, "", "quorum"), Outcome::Passed);
+    for found in [
+        outcome(&look, "", "failover"),
+        outcome(&look, "e", "daemon"),
+    ] {
+        let names_the_seal =
+            matches!(&found, Outcome::Failed(problem) if problem.message.contains("cannot seal"));
+        assert!(names_the_seal, "{found:?}");
+    }
+}
+
+#[test]
+fn a_missing_synchronous_standby_is_a_failure_only_if_tags_allow_one() {
+    let mut look = of(2, 0);
+    assert!(ask(&look).is_settling);
+    for member in ["b", "c"] {
+        assert!(matches!(
+            outcome(&look, "", "synchronous-standbys"),
+            Outcome::Failed(_)
+        ));
+        look.tag(
+            member,
+            Tags {
+                nosync: true,
+                ..Tags::default()
+            },
+        );
+    }
+    assert!(!ask(&look).is_settling);
+    for check in ["synchronous-standbys", "failover"] {
+        assert!(matches!(outcome(&look, "", check), Outcome::Warning(_)));
+    }
+}
+
+#[test]
+fn a_member_that_reports_no_checks_is_unknown() {
+    assert!(matches!(
+        outcome(&of(2, 1), "b", "state-volume"),
+        Outcome::Unknown(_)
+    ));
+}
+
+#[test]
+fn a_lease_survives_only_the_elections_of_its_own_or_a_faster_preset() {
+    let all = [Preset::Fast, Preset::Lan, Preset::Wan];
+    for (lease, timers) in all
+        .into_iter()
+        .flat_map(|lease| all.map(|timers| (lease, timers)))
+    {
+        assert_eq!(
+            lease_survives(lease, timers.times().election()),
+            timers <= lease
+        );
+    }
 }

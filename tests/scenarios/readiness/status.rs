@@ -1,0 +1,129 @@
+//! `status`, `explain`, `doctor` and `wait` agree with each other and with what the cluster can do.
+
+use anyhow::{Context, Result, ensure};
+use cluster_tests::config::SECRET;
+use cluster_tests::{Cluster, PATIENCE, Wanted};
+
+use super::{ctl, eventually, json, wait_check};
+
+/// Waits until no command promises a failover, for this reason.
+fn wait_no_failover(cluster: &Cluster, code: &str) -> Result<()> {
+    eventually(code, || {
+        let explained = json(cluster, &["explain"])?;
+        ensure!(explained[0]["code"] == code, "{explained}");
+        ensure!(
+            !explained.to_string().contains("could be promoted"),
+            "{explained}"
+        );
+        let status = json(cluster, &["status"])?;
+        let candidates = status["candidates"].as_array().context("candidates")?;
+        ensure!(
+            candidates.iter().all(|one| one["is_eligible"] == false),
+            "{candidates:?}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn failover_is_promised_only_when_it_would_happen() -> Result<()> {
+    let mut cluster = Wanted::new("promises").members(2, 1).mode("sync").make()?;
+    cluster.start_all()?;
+    cluster.ctl(&["wait", "--healthy", "--timeout", "2min"])?;
+    let primary = cluster.wait_primary(PATIENCE)?;
+    let standby = cluster.members[1 - primary].name.clone();
+    let rule = cluster.rule_on(primary)?;
+    ensure!(rule.is(1, &[&standby]), "{rule:?}");
+    eventually("doctor passes", || cluster.ctl(&["doctor"]))?;
+
+    // Limits that the operator chose are warnings, and the cluster is still healthy.
+    cluster.ctl(&["pause", "--yes"])?;
+    wait_no_failover(&cluster, "paused")?;
+    wait_check(&cluster, "", "failover", "warning", "paused")?;
+    cluster.ctl(&["wait", "--healthy"])?;
+    cluster.ctl(&["resume"])?;
+    let tag = |tag| cluster.ctl(&["settings", "set", "--yes", "--member", &standby, tag]);
+    tag("nofailover=true")?;
+    wait_check(&cluster, "", "failover", "warning", "no standby is allowed")?;
+    cluster.ctl(&["wait", "--healthy"])?;
+    tag("nofailover=false")?;
+
+    cluster.members[2].kill_host()?;
+    wait_no_failover(&cluster, "no-quorum")?;
+    wait_check(&cluster, "", "quorum", "failed", "2 of 3 voters")?;
+    wait_check(
+        &cluster,
+        &cluster.members[2].name,
+        "daemon",
+        "failed",
+        "unreachable",
+    )?;
+    let status = cluster.status()?;
+    ensure!(
+        status.contains("Next step: start clusterd") && !status.contains("all-well"),
+        "{status}"
+    );
+    // The primary votes in a switchover, so that remains possible.
+    eventually("a switchover is possible", || {
+        let plan = cluster.ctl(&["switchover", "--dry-run"])?;
+        ensure!(plan.contains("would become primary"), "{plan}");
+        Ok(())
+    })?;
+    cluster.finish()
+}
+
+#[test]
+fn a_member_without_quorum_is_skipped_or_marked_stale() -> Result<()> {
+    let mut cluster = Wanted::new("stale").members(1, 2).start()?;
+    let alone = cluster.members[2].grpc();
+    let both = format!("{alone},{}", cluster.members[0].grpc());
+    // Without a standby, none is waited for.
+    cluster.ctl(&["wait", "--healthy"])?;
+    cluster.isolate(2)?;
+    eventually("the view is stale", || {
+        let ended = ctl(&cluster, &["--endpoints", &alone, "status"])?;
+        ensure!(
+            ended.stdout.contains("STALE") && ended.stdout.contains("UNKNOWN"),
+            "{ended:?}"
+        );
+        ensure!(!ended.stdout.contains("all-well"), "{ended:?}");
+        Ok(())
+    })?;
+    cluster.wait_primary(PATIENCE)?;
+    eventually("the cluster is paused", || {
+        cluster.ctl(&["--endpoints", &both, "pause", "--yes"])
+    })?;
+    ensure!(json(&cluster, &["--endpoints", &both, "status"])?["is_stale"] == false);
+    eventually("reads and dry runs see the pause", || {
+        ensure!(
+            cluster
+                .ctl(&["--endpoints", &both, "history"])?
+                .contains("paused")
+        );
+        cluster.ctl(&["--endpoints", &both, "resume", "--dry-run"])
+    })?;
+    for command in [
+        &["list"][..],
+        &["settings", "show"],
+        &["events"],
+        &["pause", "--dry-run"],
+    ] {
+        let ended = ctl(&cluster, &[&["--endpoints", &alone], command].concat())?;
+        ensure!(
+            ended.stderr.matches("stale view").count() == 1,
+            "{command:?}: {ended:?}"
+        );
+    }
+
+    cluster.edit_config(2, SECRET, "a-secret-of-another-cluster")?;
+    cluster.members[2].upgrade()?;
+    cluster.members[2].heal()?;
+    for member in &cluster.members {
+        eventually("the mismatch is logged", || {
+            let log = std::fs::read_to_string(member.log())?;
+            ensure!(log.contains("secret-mismatch"), "not on {}", member.name);
+            Ok(())
+        })?;
+    }
+    cluster.finish()
+}
