@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use cluster_core::change::{Command, Rejected};
 use cluster_core::decide;
-use cluster_core::model::lease::Moment;
+use cluster_core::model::check::lease_survives;
+use cluster_core::model::lease::{Moment, Preset};
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Assignment, ClusterState, Settings, SettingsChange};
 
 use super::asks::Asks;
+use super::topology;
 use crate::board::{Board, ProposeError, TrySettings};
 
 /// What is asked.
@@ -56,10 +58,11 @@ pub async fn plan(
     let (change, mut problems) = read(&board.state, wish);
     let next = change.applied_to(before);
     problems.extend(before.problems_from_afar(&next));
-    // A whole document is made for what it was made from.
+    problems.extend(slow_timers(&board, now, next.preset));
+    // A whole document is made for what it was made from, and a preset was validated against it.
     let expected = expected.or_else(|| {
-        let is_whole = change.whole.is_some();
-        is_whole.then(|| board.state.settings_revision())
+        let depends_on_it = change.whole.is_some() || change.preset.is_some();
+        depends_on_it.then(|| board.state.settings_revision())
     });
     let rehearsed = asks.rehearse(Command::ChangeSettings {
         change: Box::new(change.clone()),
@@ -88,6 +91,33 @@ pub async fn plan(
         change,
         expected,
         next,
+    })
+}
+
+/// Refuses a shorter lease that could expire during an election. Raft's timers are fixed when a
+/// daemon starts, whereas the lease changes at once.
+fn slow_timers(board: &Board, now: Moment, preset: Preset) -> Option<String> {
+    if preset.times().lease >= board.state.settings.times().lease {
+        return None;
+    }
+    let all = topology::members(board, now);
+    let slow = all.iter().filter_map(|facts| {
+        let report = facts.report.filter(|_| facts.is_fresh);
+        let why = match report.map(|report| report.health.raft_election_ms) {
+            Some(Some(ms)) if lease_survives(preset, Duration::from_millis(ms)) => return None,
+            Some(Some(ms)) => format!("needs up to {ms} ms"),
+            Some(None) => "must be upgraded first".to_owned(),
+            None => "is unreachable".to_owned(),
+        };
+        Some(format!("{} {why}", facts.name))
+    });
+    let (slow, preset) = (slow.collect::<Vec<_>>().join(", "), preset.word());
+    (!slow.is_empty()).then(|| {
+        format!(
+            "preset: the lease of {preset} could expire during a Raft election and stop a healthy primary \
+             ({slow}). Set raft_preset = \"{preset}\" in every member's config file, run `clusterctl reload`, \
+             then repeat this change"
+        )
     })
 }
 
@@ -146,7 +176,7 @@ fn notes(board: &Board, now: Moment, next: &Settings) -> Vec<String> {
     if board.state.identity.is_none() {
         notes.push("the group has not formed yet".to_owned());
     }
-    if next.preset != before.preset {
+    if next.preset > before.preset {
         let text = "lease and renewals change at once; Raft's own timers with the next restart of each \
                     clusterd";
         notes.push(text.to_owned());

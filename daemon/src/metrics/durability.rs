@@ -93,11 +93,13 @@ pub(super) fn durability(sheet: &mut Sheet, board: &Board, now: Moment) {
         number(board.state.live_rules.len() as u64),
     );
     let health = &board.own.health;
-    sheet.counter(
-        "clusterd_sync_cancelled_waits_total",
-        "Commits on this member whose wait for a confirmation was cancelled.",
-        number(health.cancelled_waits),
-    );
+    if !health.cancelled_waits_unknown {
+        sheet.counter(
+            "clusterd_sync_cancelled_waits_total",
+            "Commits on this member whose wait for a confirmation was cancelled.",
+            number(health.cancelled_waits),
+        );
+    }
     sheet.counter(
         "clusterd_sync_strangers_ended_total",
         "Connections ended that confirmed commits and were no member's standby.",

@@ -43,7 +43,7 @@ pub use inbox::Inbox;
 pub use machine::AppliedState;
 pub use network::LinkFaults;
 pub use reserve::Reserve;
-pub use start::{RaftOptions, StartError, start};
+pub use start::{RaftOptions, StartError, start, start_with_timers};
 pub use store::ClusterStore;
 pub use store_open::StoreError;
 pub use types::{Identity, PeerNode};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_core::change::Command;
-use cluster_core::model::lease::LeaseTimes;
+use cluster_core::model::lease::{LeaseTimes, Preset};
 use cluster_core::model::{MemberName, NodeId};
 use openraft::error::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
@@ -94,6 +94,18 @@ pub enum StartError {
 /// # Errors
 /// [`StartError`]: this member must not vote.
 pub async fn start(options: RaftOptions, inbox: Inbox) -> Result<ClusterStore, StartError> {
+    start_with_timers(options, inbox, None).await
+}
+
+/// Like [`start`], but with the timers of `raft_preset` if those are faster than the cluster's.
+///
+/// # Errors
+/// [`StartError`]: this member must not vote.
+pub async fn start_with_timers(
+    options: RaftOptions,
+    inbox: Inbox,
+    raft_preset: Option<Preset>,
+) -> Result<ClusterStore, StartError> {
     let list = MemberList::new(
         &options.member,
         options.members.clone(),
@@ -119,7 +131,12 @@ pub async fn start(options: RaftOptions, inbox: Inbox) -> Result<ClusterStore, S
         secret: inbox.secret().clone(),
     };
     let identity = forming::find_identity(&door, &caller).await;
+    let of_cluster = times_in_force(&options, &log, &machine);
+    let faster = raft_preset
+        .map(Preset::times)
+        .filter(|own| own.election() < of_cluster.election());
     let parts = Parts {
+        times: faster.unwrap_or(of_cluster),
         log,
         machine,
         identity,
@@ -152,6 +169,7 @@ async fn open(options: &RaftOptions, failure: &Failure) -> Result<(LogStore, Mac
 }
 
 struct Parts {
+    times: LeaseTimes,
     log: LogStore,
     machine: Machine,
     identity: Identity,
@@ -163,6 +181,7 @@ struct Parts {
 
 async fn run(options: RaftOptions, inbox: Inbox, parts: Parts) -> Result<ClusterStore, StartError> {
     let Parts {
+        times,
         log,
         machine,
         identity,
@@ -171,7 +190,6 @@ async fn run(options: RaftOptions, inbox: Inbox, parts: Parts) -> Result<Cluster
         caller,
         was_pristine,
     } = parts;
-    let times = times_in_force(&options, &log, &machine);
     let silence = Arc::new(Silence::new(times));
     let links = Arc::new(Links {
         identity: identity.clone(),

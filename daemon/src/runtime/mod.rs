@@ -180,7 +180,7 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
     // Raft: waits until the group has formed or this member is let in.
     let raft_options = raft_options(&config, data_dir, tls.as_ref());
     let store = tokio::select! {
-        started = raft::start(raft_options, inbox) => started?,
+        started = raft::start_with_timers(raft_options, inbox, config.raft_preset) => started?,
         () = signals.any() => return Ok(()),
     };
 
