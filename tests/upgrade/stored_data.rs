@@ -64,6 +64,18 @@ fn encrypt_repository(cluster: &Cluster) -> Result<String> {
     Ok(key)
 }
 
+/// Waits until the test's parameter, slot and pg_hba.conf line are in effect.
+fn wait_settings(cluster: &Cluster, member: usize) -> Result<()> {
+    let query = "SELECT current_setting('work_mem') FROM pg_replication_slots, pg_hba_file_rules \
+        WHERE slot_name = 'feed' AND user_name = '{guest}'";
+    wait_until("the settings", PATIENCE, || {
+        match cluster.sql(member, query) {
+            Ok(rows) if rows == ["7MB"] => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+}
+
 #[test]
 fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> Result<()> {
     let wanted = Wanted::new("upgrade-stored").preset("wan").repository();
@@ -77,6 +89,7 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
         "hba.10=host all guest ::1/128 reject",
     ];
     release::ctl(&cluster, &[&["settings", "set"], &settings[..]].concat())?;
+    wait_settings(&cluster, primary)?;
     cluster.sql(primary, "CREATE TABLE kept AS SELECT 1 AS n")?;
     release::ctl(&cluster, &["backup", "create"])?;
     cluster.sql(primary, "INSERT INTO kept VALUES (2)")?;
@@ -100,12 +113,7 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
             "PostgreSQL was restarted"
         );
     }
-    let settings = "SELECT current_setting('work_mem') FROM pg_replication_slots, pg_hba_file_rules \
-        WHERE slot_name = 'feed' AND user_name = '{guest}'";
-    ensure!(
-        cluster.sql(primary, settings)? == ["7MB"],
-        "settings were lost"
-    );
+    wait_settings(&cluster, primary)?;
     cluster.sql(primary, "INSERT INTO kept VALUES (3)")?;
     cluster.wait_archived()?;
 
