@@ -139,6 +139,7 @@ impl Findings {
             commits_watched: inner.commits.is_known,
             commit_overrides: inner.commits.overrides.clone(),
             cancelled_waits: inner.commits.cancelled,
+            cancelled_waits_unknown: inner.commits.is_count_unknown,
             strangers_ended: inner.strangers_ended,
             pending_restart: inner.pending.clone(),
             refusal: inner.refusal.clone(),
