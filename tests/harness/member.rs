@@ -111,17 +111,12 @@ impl Member {
             return Ok(());
         }
         let output = log_file(&self.log())?;
-        let mut command = match &self.through[..] {
-            [] => self.host.command(&self.program),
-            [first, rest @ ..] => {
-                let mut command = self.host.command(Path::new(first));
-                command.args(rest).arg(&self.program);
-                command
-            }
-        };
+        // Linux shares CPU time between sessions, and each PostgreSQL process has its own. In the test's
+        // session, all daemons together would get the share of one backend.
+        let mut command = self.host.command(Path::new("setsid"));
+        command.args(&self.through).arg(&self.program);
         command.arg("--config").arg(self.config_file());
         command.args(arguments);
-        std::os::unix::process::CommandExt::process_group(&mut command, 0);
         command
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
