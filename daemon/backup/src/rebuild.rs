@@ -412,7 +412,7 @@ impl Server<'_> {
 
     /// That replay has stopped is not that it stopped at the target: it also does where a parameter is too low.
     fn require_target(&self, target: &Target, at: &At) -> Result<()> {
-        let log = std::fs::read_to_string(self.log()).unwrap_or_default();
+        let log = sandbox::read_log(&self.log()).context("read the server log")?;
         let stopped = log.lines().any(|line| line.contains("recovery stopping "));
         ensure!(
             stopped,
