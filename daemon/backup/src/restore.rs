@@ -249,6 +249,11 @@ fn settings(plan: &Plan, fetch: &str) -> String {
     line("primary_slot_name", "");
     line("synchronous_standby_names", "");
     line("listen_addresses", "");
+    // The outcome of recovery is read from stderr, whatever the backup's postgresql.conf says.
+    line("logging_collector", "off");
+    line("log_destination", "stderr");
+    line("log_min_messages", "warning");
+    line("lc_messages", "C");
     // It may be started so that it can write below its own directory only.
     line("dynamic_shared_memory_type", "mmap");
     // Of the socket's name; whatever the cluster's was.

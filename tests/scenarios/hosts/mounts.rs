@@ -44,6 +44,13 @@ fn fresh_mounts_support_initdb_clone_rewind_and_backup() -> Result<()> {
             .join("postgres/pg_rewind.log"),
     )?;
     ensure!(rewind.contains("Done!"), "{rewind}");
+    // As in adopted data: the restored copy must not use these logging options.
+    for member in &cluster.members[..2] {
+        shell(
+            member,
+            "printf \"logging_collector = on\nlog_directory = 'no/log'\n\" >>\"$PGDATA/postgresql.conf\"",
+        )?;
+    }
     eventually("a backup", || cluster.ctl(&["backup", "create"]))?;
     cluster.wait_archived()?;
     let target = format!(
