@@ -367,9 +367,14 @@ async fn one_member_is_explained_and_an_unknown_one_is_refused() {
             .text
             .clone()
     };
-    assert!(about("candidate").contains("before all others"));
+    assert!(about("no-candidate").contains("every acknowledged commit"));
     assert!(about("does-not-confirm").starts_with("does not confirm commits: "));
     assert_eq!(about("does"), "its own last decision: all is well");
+    world.show(in_sync((*world.now()).clone()));
+    let answer = client.explain(member("b")).await.expect("open");
+    let first = &answer.get_ref().lines[0];
+    assert_eq!(first.code, "candidate");
+    assert!(first.text.contains("before all others"));
     let error = client.explain(member("x")).await.expect_err("unknown");
     assert_eq!(error.code(), Code::FailedPrecondition);
     assert_eq!(error.message(), "there is no member x (there are: a, b, w)");
