@@ -18,6 +18,14 @@ fn wait_value(cluster: &Cluster, member: usize, query: &str, expected: &str) -> 
     })
 }
 
+/// Waits until `clusterctl status` names a cause.
+fn wait_status(cluster: &Cluster, cause: &str) -> Result<()> {
+    wait_until(cause, PATIENCE, || {
+        let status = cluster.status().unwrap_or_default();
+        status.contains(cause).then_some(()).ok_or(status)
+    })
+}
+
 /// Waits until the cluster is healthy and a new table reaches every member; returns the primary.
 fn require_replication(cluster: &Cluster, table: &str) -> Result<usize> {
     let primary = cluster.wait_healthy(PATIENCE)?;

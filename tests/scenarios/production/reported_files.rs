@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::host::{Host, log_file};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-use super::{diverge, require_replication, wait_value};
+use super::{diverge, require_replication, wait_status, wait_value};
 
 /// patroni/patroni#3115 (empty lock file) and #2307 (mode of the data directory).
 #[test]
@@ -70,27 +70,19 @@ fn leftovers_in_auto_conf_do_not_break_a_clone_or_a_rejoin() -> Result<()> {
 
 /// patroni/patroni#542.
 #[test]
-fn primary_whose_data_directory_is_emptied_is_replaced() -> Result<()> {
-    let mut cluster = Wanted::new("emptied-primary").start()?;
+fn primary_that_loses_its_data_files_is_replaced() -> Result<()> {
+    let cluster = Wanted::new("emptied-primary").start()?;
     let old = require_replication(&cluster, "kept")?;
     let member = &cluster.members[old];
+    let removed = member.volume().join("removed");
+    fs::create_dir(&removed)?;
     // The lock file stays, so that PostgreSQL does not shut down by itself after a minute.
-    let mut empty = cluster.clients.command(Path::new("find"));
-    empty.arg(member.data_dir()).args([
-        "-mindepth",
-        "1",
-        "!",
-        "-name",
-        "postmaster.pid",
-        "-delete",
-    ]);
-    member.host.freeze()?;
-    Host::run(empty)?;
-    member.host.thaw()?;
+    for name in ["PG_VERSION", "global", "base"] {
+        fs::rename(member.data_dir().join(name), removed.join(name))?;
+    }
     let new = cluster.wait_other_primary(old, PATIENCE)?;
     wait_value(&cluster, new, "TABLE kept", "1")?;
-    recover(&cluster, old)?;
-    cluster.expect_error("pg_control");
+    wait_status(&cluster, "PG_VERSION")?;
     cluster.finish()
 }
 

@@ -9,7 +9,7 @@ use cluster_tests::member::signal;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 use nix::sys::signal::Signal;
 
-use super::{diverge, require_replication, wait_value};
+use super::{diverge, require_replication, wait_status, wait_value};
 
 const LOGICAL: &str = "parameters = { wal_level = \"logical\" }";
 
@@ -129,13 +129,7 @@ fn exhausted_wal_senders_are_reported_and_cause_no_failover() -> Result<()> {
         }
     })?;
     cluster.start_all()?;
-    wait_until("the cause in status", PATIENCE, || {
-        let status = cluster.status().unwrap_or_default();
-        status
-            .contains("max_wal_senders")
-            .then_some(())
-            .ok_or(status)
-    })?;
+    wait_status(&cluster, "max_wal_senders")?;
     for mut client in clients {
         // Waiting closes its stdin, which ends the session.
         client.wait()?;
