@@ -180,6 +180,10 @@ fn during_a_pause_only_an_expired_lease_is_undone() {
         world.run_until(world.now + 2 * LEASE);
         world.start_daemon(primary);
         world.within(15 * SECOND, "the primary resumes", serves);
+        world.inject(What::CutOff(primary));
+        world.run_until(world.now + 2 * LEASE);
+        world.network.heal();
+        world.within(15 * SECOND, "it resumes after a partition", serves);
         world.run_until(world.now + SECOND);
         world.inject(What::PostgresKilled(primary));
         world.throughout(3 * LEASE, "stopped servers stay stopped", |world| {

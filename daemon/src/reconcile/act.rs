@@ -11,7 +11,6 @@ use cluster_core::change::Command;
 use cluster_core::decide::{Action, WalFrom};
 use cluster_core::model::lease::LeaseTimes;
 use cluster_core::model::member::SealReport;
-use cluster_core::model::settings::Role;
 use cluster_core::model::snapshot::RestoredNote;
 use cluster_core::model::view::{Marker, NoRoom, Seen};
 use cluster_core::model::{
@@ -30,7 +29,6 @@ use crate::postgres::{self, ConfigInputs, CopyPlace, GuardSupervisor, Postgres, 
 use crate::raft::AppliedState;
 
 use super::durable::{self, DurableRecord};
-use super::neighbours::member_addresses;
 use super::parameters;
 use super::rejoining::no_room;
 
@@ -324,12 +322,7 @@ impl Actor {
 
     /// Configuration of a sealed standby: no upstream, the fence, the gate closed.
     pub(super) fn inputs(&self, state: &ClusterState) -> ConfigInputs {
-        let mut inputs = ConfigInputs {
-            members: member_addresses(&self.me, state),
-            ..ConfigInputs::default()
-        };
-        parameters::of(&self.me, &state.settings, Role::Standby).put(&mut inputs);
-        inputs
+        parameters::start_inputs(&self.me, state)
     }
 
     /// What a restore left in the directory is told to the cluster before the data can become its: from

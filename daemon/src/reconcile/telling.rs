@@ -156,7 +156,7 @@ impl MemberLoop {
         self.findings
             .set_check("last-action", Some(memory.retries.check()));
         let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
-            if standby.is_out_of_wal
+            if !standby.replay_is_held
                 && !standby.lives_on_archive
                 && standby.unattached_for_ms > Some(DISCONNECTED_LIMIT_MS));
         let streaming = is_disconnected.then(|| {

@@ -443,10 +443,12 @@ fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
             "the data directory is another one than was granted",
         );
     }
-    if view.durable.min_epoch > epoch {
+    let is_used = view.durable.used >= epoch;
+    // A stopped primary promises while its Release is under way. That must not hide why it stopped.
+    let has_stopped = is_used && matches!(view.postgres, PostgresStatus::Stopped(_));
+    if view.durable.min_epoch > epoch && !has_stopped {
         return give_back(view, epoch, "a newer epoch was promised");
     }
-    let is_used = view.durable.used >= epoch;
     match view.postgres {
         // must_stop has checked grant, timeline and lease.
         PostgresStatus::Primary(primary) => serve(view, reign, primary),
