@@ -72,6 +72,7 @@ mod server;
 mod session;
 mod slots;
 mod sql;
+mod start_repairs;
 mod status;
 mod supervisor;
 mod swap;

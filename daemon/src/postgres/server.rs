@@ -59,6 +59,7 @@ impl Postgres {
 
     /// The start itself; the caller has checked that it may be.
     pub(super) async fn launch(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
+        self.repair_before_start();
         let control = self.control_data().await?;
         self.settle_placeholders(control.checkpoint_timeline)?;
         self.put_standby_signal()?;

@@ -293,13 +293,15 @@ impl Postgres {
             false => ask_both().await?,
         };
         let recovering: bool = row.get("recovering");
-        self.note_running(observer, pid, !recovering).await?;
         if recovering {
-            self.standby(observer, pid, &row).await
-        } else {
-            observer.retry_seen = None;
-            self.primary(observer, &row, &senders).await
+            self.note_running(observer, pid, false).await?;
+            return self.standby(observer, pid, &row).await;
         }
+        observer.retry_seen = None;
+        // A primary whose files are gone has not answered, whatever its session says.
+        let status = self.primary(observer, &row, &senders).await?;
+        self.note_running(observer, pid, true).await?;
+        Ok(status)
     }
 
     /// The server has started successfully and is consistent.

@@ -162,9 +162,17 @@ impl Postgres {
                 .map_err(|_| Error::ControlData {
                     label: format!("timeline `{hex}`"),
                 })?;
-        let (is_open, has_signal) = self
-            .on_disk(|it| (it.hba_is_open(), it.has_standby_signal()))
-            .await?;
+        let path = self.data_path("global/pg_control");
+        let files = self.on_disk(move |postgres| match path.metadata() {
+            Ok(_) => Ok((postgres.hba_is_open(), postgres.has_standby_signal())),
+            // An open session keeps answering after the data directory was emptied or unmounted.
+            Err(source) => Err(Error::File {
+                verb: "find",
+                path,
+                source,
+            }),
+        });
+        let (is_open, has_signal) = files.await??;
         Ok(PostgresStatus::Primary(Primary {
             timeline,
             flushed: lsn(row, "flushed").unwrap_or(Lsn::ZERO),
