@@ -161,8 +161,14 @@ impl Postgres {
         let create = format!("CREATE DATABASE {FALLBACK} TEMPLATE template0");
         session.batch(CREATE_LIMIT, &create).await?;
         tracing::warn!("database {DEFAULT} is unavailable; created database {FALLBACK}");
-        let revoke = format!("REVOKE ALL ON DATABASE {FALLBACK} FROM PUBLIC");
-        session.batch(CREATE_LIMIT, &revoke).await
+        lock(&self.inner.databases).missing_since = None;
+        // In one transaction: a slot synchronization worker that is refused waits a minute.
+        let replication = conninfo::quote_identifier(&self.options().replication.name);
+        let restrict = format!(
+            "REVOKE ALL ON DATABASE {FALLBACK} FROM PUBLIC; \
+             GRANT CONNECT ON DATABASE {FALLBACK} TO {replication}"
+        );
+        session.batch(CREATE_LIMIT, &restrict).await
     }
 
     pub(super) fn maintenance_database(&self) -> &'static str {
