@@ -18,6 +18,28 @@ const SESSION_ERRORS: &[&str] = &[
 /// FATAL messages that only summarize the LOG messages before them.
 const SUMMARIES: &[&str] = &["contains errors", "could not create any ", "pg_hba.conf"];
 
+/// Parts of the WAL receiver's error messages.
+const RECEIVER_ERRORS: &[&str] = &[
+    "the primary",
+    "WAL stream",
+    "walreceiver due to timeout",
+    "timeline",
+];
+
+pub(super) fn of_receiver(entries: &[Entry]) -> Option<String> {
+    entries
+        .iter()
+        .rev()
+        .take_while(|entry| !entry.message.contains("started streaming WAL"))
+        .filter(|entry| entry.severity == "FATAL")
+        .find(|entry| {
+            RECEIVER_ERRORS
+                .iter()
+                .any(|part| entry.message.contains(part))
+        })
+        .map(|entry| format!("{}:  {}", entry.severity, entry.message))
+}
+
 /// The cause of a failure in the stderr output of one `postgres` process.
 pub(in crate::postgres) fn cause_in_stderr(text: &str) -> Option<String> {
     find(&Format::Stderr.entries(text))
@@ -83,6 +105,14 @@ mod tests {
         let killed = "LOG:  database system is ready to accept connections\n\
                       FATAL:  role \"x\" does not exist\n";
         assert_eq!(cause_in_stderr(killed), None);
+    }
+
+    #[test]
+    fn a_receiver_error_lasts_until_streaming_begins() {
+        let error = "FATAL:  could not connect to the primary server: refused";
+        let find = |after| of_receiver(&Format::Stderr.entries(&format!("{error}\n{after}")));
+        assert_eq!(find("FATAL:  too many clients").as_deref(), Some(error));
+        assert_eq!(find("LOG:  started streaming WAL from primary"), None);
     }
 
     #[test]

@@ -59,6 +59,11 @@ impl Postgres {
         cause::find(&self.latest_entries())
     }
 
+    /// The newest error of the WAL receiver since it last began to stream.
+    pub fn receiver_error(&self) -> Option<String> {
+        cause::of_receiver(&self.latest_entries())
+    }
+
     /// Like [`Postgres::failure_cause`], but only for a server that failed before recovery began.
     pub(super) fn failure_before_recovery(&self) -> Option<String> {
         let entries = self.latest_entries();
