@@ -61,6 +61,8 @@ pub(super) struct Memory {
     pub(super) answered_at: Option<Moment>,
     /// The last failure's words, so that a lasting one is logged once.
     pub(super) failure: Option<String>,
+    /// When the server log was last searched for a streaming error.
+    pub(super) log_read_at: Option<Moment>,
     pub(super) retries: Retries,
     pub(super) pause: PauseGuard,
     /// The epoch whose Release is on its way to the leader.

@@ -26,6 +26,7 @@ pub mod durable;
 pub mod foresight;
 mod handing_over;
 pub mod high_water;
+mod loop_checks;
 mod lowering;
 pub mod member_loop;
 mod memory;

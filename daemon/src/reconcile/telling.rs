@@ -2,9 +2,7 @@
 //! interfaces, and what its operator's programs learn of.
 
 use cluster_core::change::feature::FEATURE_VERSION;
-use cluster_core::decide::rejoin::REJOIN_CHECK;
-use cluster_core::decide::{MemberVerdict, Reason};
-use cluster_core::model::check::CheckResult;
+use cluster_core::decide::MemberVerdict;
 use cluster_core::model::flush_marks::FlushMarks;
 use cluster_core::model::lease::LeaseTimes;
 use cluster_core::model::member::{Busy, Health};
@@ -24,12 +22,6 @@ use super::running::{RESTARTING, is_long, milliseconds};
 
 /// Free space below this is no place for a primary. Unit: bytes; a few WAL segments.
 const LEAST_FREE: u64 = 64 << 20;
-
-/// A standby that has not streamed for this long is reported. Longer than a failover with preset `lan`.
-const DISCONNECTED_LIMIT_MS: u64 = 5000;
-
-/// A server that has not reached a consistent state after this long is reported.
-const STARTUP_LIMIT_MS: u64 = 20_000;
 
 impl MemberLoop {
     /// Told before anything is decided upon it, and never waited for.
@@ -135,43 +127,6 @@ impl MemberLoop {
             marks.prune(&applied.state);
         }
         marks.clone()
-    }
-
-    fn update_checks(&self, memory: &Memory, postgres: &PostgresStatus, reason: &Reason) {
-        let me = &self.who.me;
-        let is_slow = matches!(postgres, PostgresStatus::Starting { for_ms, .. } if *for_ms > STARTUP_LIMIT_MS);
-        let remedy = match reason {
-            Reason::RewindNeedsConsent(..) => Some(format!(
-                "Copy the missing rows from {me}, then discard its data with `clusterctl reinit {me}`"
-            )),
-            Reason::NoRoom(_) => Some(format!("Free disk space on {me}")),
-            Reason::Unusable(_) => Some(format!("Repair or replace the data directory of {me}")),
-            Reason::Starting if is_slow => Some(format!(
-                "Wait if its log shows recovery progress; if it waits for WAL, run `clusterctl reinit {me}`"
-            )),
-            _ => None,
-        };
-        let rejoin = remedy.map(|remedy| CheckResult::failed(reason.to_string(), remedy));
-        self.findings.set_check(REJOIN_CHECK, rejoin);
-        self.findings
-            .set_check("last-action", Some(memory.retries.check()));
-        let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
-            if !standby.replay_is_held
-                && !standby.lives_on_archive
-                && standby.unattached_for_ms > Some(DISCONNECTED_LIMIT_MS));
-        let streaming = is_disconnected.then(|| {
-            CheckResult::failed(
-                self.server_error("the standby cannot stream WAL"),
-                "Check the connection to its upstream server; PostgreSQL keeps retrying",
-            )
-        });
-        self.findings.set_check("streaming", streaming);
-    }
-
-    /// `what`, followed by the last error in the server log.
-    pub(super) fn server_error(&self, what: &str) -> String {
-        let actor = self.actor.as_ref();
-        actor.map_or_else(|| what.to_owned(), |actor| actor.postgres.last_words(what))
     }
 
     fn sorts_otherwise(&self, health: &Health) -> Option<String> {
