@@ -247,7 +247,9 @@ impl Postgres {
         for (name, value) in imported.iter().chain(cluster).chain(own).chain(set) {
             let name = name.to_ascii_lowercase();
             // Ours stay ours, even if a later release manages more than the one that imported.
-            if parameters::managed(&name).is_none() && !parameters::is_directive(&name) {
+            // Only the member's config file may name a file to include.
+            let is_allowed = !parameters::is_directive(&name) || own.get(&name) == Some(value);
+            if parameters::managed(&name).is_none() && is_allowed {
                 all.insert(name, value.clone());
             }
         }

@@ -57,8 +57,8 @@ fn directives_and_unstartable_changes_are_refused() -> Result<()> {
     for (anchor, addition, reason) in [
         (
             "[postgres.parameters]\n",
-            "include = \"more.conf\"\n",
-            "directive",
+            "include = \"missing.conf\"\n",
+            "missing.conf",
         ),
         (
             "[postgres.parameters]\n",
@@ -76,6 +76,20 @@ fn directives_and_unstartable_changes_are_refused() -> Result<()> {
         ensure!(!is_valid && output.contains(reason), "{addition}: {output}");
         cluster.edit_config(0, addition, "")?;
     }
+    // The member's own config file may include a file, as in release 0.1.0.
+    let included = cluster.folder.join("included.conf");
+    std::fs::write(&included, "temp_buffers = 9MB\n")?;
+    let anchor = "[postgres.parameters]\n";
+    cluster.edit_config(0, anchor, &format!("{anchor}include = {included:?}\n"))?;
+    cluster.ctl(&["reload", "--yes"])?;
+    wait_until(
+        "the included value is in effect",
+        PATIENCE,
+        || match cluster.sql(0, "SHOW temp_buffers") {
+            Ok(value) if value == ["9MB"] => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )?;
     cluster.finish()
 }
 

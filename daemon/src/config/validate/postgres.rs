@@ -407,7 +407,8 @@ impl Check<'_> {
             let name = name.to_ascii_lowercase();
             match scalar(value) {
                 Some(text) => {
-                    if let Some(why) = parameters::problem(&name, &text) {
+                    // A member's own file may include other files. Cluster settings are checked again.
+                    if let Some(why) = parameters::stored_problem(&name, &text) {
                         self.problem(&key, why);
                     }
                     found.insert(name, text);
