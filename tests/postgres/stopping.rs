@@ -42,11 +42,11 @@ async fn is_held_up_and_ends_within_its_budget(server: &Server) -> Result<()> {
 fn x13_a_frozen_standby_does_not_hold_up_a_stop_beyond_its_budget() {
     on_every_major(|bin| async move {
         let for_ever = |options: &mut clusterd::postgres::PostgresOptions| {
-            let name = "wal_sender_timeout".to_owned();
-            options.parameters.insert(name, "0".to_owned());
+            let conninfo = &mut options.replication_tls.more;
+            conninfo.insert("options".into(), "-c wal_sender_timeout=0".into());
         };
-        let a = Server::with(&bin, "a", for_ever).await?;
-        let b = Server::new(&bin, "b").await?;
+        let a = Server::new(&bin, "a").await?;
+        let b = Server::with(&bin, "b", for_ever).await?;
         a.bootstrap().await?;
         b.follow_by_clone(&a, 1).await?;
         let receiver = b

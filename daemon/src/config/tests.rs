@@ -437,11 +437,12 @@ fn the_sample_documents_every_key_and_no_other() {
 /// The defaults that the sample shows commented out are the defaults.
 #[test]
 fn the_sample_shows_the_true_defaults() {
-    let defaults = toml::Table::try_from(file::File {
+    let mut defaults = file::File {
         postgres: Some(file::PostgresTable::default()),
         ..file::File::default()
-    })
-    .expect("serialises");
+    };
+    super::validate::members::default_listeners(&mut defaults);
+    let defaults = toml::Table::try_from(defaults).expect("serialises");
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/clusterd.toml");
     let mut table = String::new();
     let mut checked = 0;

@@ -1,7 +1,7 @@
 //! Stock defaults, and configurations that PostgreSQL would not start with.
 
 use anyhow::{Result, ensure};
-use cluster_tests::{PATIENCE, Wanted};
+use cluster_tests::{PATIENCE, Wanted, wait_until};
 
 use super::{set, shell, wait_sql, wait_status};
 

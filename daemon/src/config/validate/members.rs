@@ -9,7 +9,7 @@ use crate::config::{ListedMember, Listen, PostgresConfig};
 use super::Check;
 
 /// Unset listeners use every address, of IPv6 if that is how the member is reached.
-pub(super) fn default_listeners(file: &mut File) {
+pub(in crate::config) fn default_listeners(file: &mut File) {
     let listed = file.members.iter().find(|member| member.name == file.name);
     let peer = file
         .advertise

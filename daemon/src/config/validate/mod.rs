@@ -10,7 +10,7 @@ mod callbacks;
 mod clones;
 mod guard;
 mod log;
-mod members;
+pub(super) mod members;
 mod pgbouncer;
 pub(super) mod postgres;
 mod security;

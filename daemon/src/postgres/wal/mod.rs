@@ -28,8 +28,8 @@ const ALIGNMENT: u64 = 8;
 
 /// The end of the last valid record, reading from the page that contains `from`.
 ///
-/// The result is `from` if WAL ends exactly there, and `None` if no record is known to end at or
-/// after `from`.
+/// `None` if no record is known to end at or after `from`. That includes WAL that ends exactly at
+/// `from`, if that is a page boundary.
 pub(super) fn end_of_wal(segments: &Segments, from: Lsn) -> io::Result<Option<Lsn>> {
     let Some(pages) = Pages::open(segments, from)? else {
         segments.require_none_written_after(from)?;

@@ -95,7 +95,9 @@ fn records_may_cross_pages_and_segments_at_any_offset() {
         let second = wal.record(0, 6000);
         assert_eq!(wal.end(START), Some(second), "{length}");
         assert_eq!(wal.end(first), Some(second), "{length}");
-        assert_eq!(wal.end(second), Some(second), "{length}");
+        // A page boundary alone does not show that a record ends there.
+        let known = Some(second).filter(|end| !end.0.is_multiple_of(PAGE as u64));
+        assert_eq!(wal.end(second), known, "{length}");
     }
 }
 
