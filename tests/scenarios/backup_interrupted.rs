@@ -53,8 +53,12 @@ fn a_backup_whose_daemon_died_goes_on_with_the_pieces_that_are_missing() -> Resu
     let create = ["backup", "create", "--member", &name];
     let mut first = cluster.ctl_command(&create)?;
     let mut first = first.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    // Pieces are also uploaded while pg_basebackup runs, but only a complete copy can be resumed.
+    let state_dir = cluster.members[taker].state_dir();
+    let progress = state_dir.join("postgres/backup-spool/clusterd-upload.json");
     wait_until("some pieces are stored", PATIENCE, || {
         match pieces(&cluster).len() {
+            _ if !progress.exists() => Err("pg_basebackup is still running".to_owned()),
             few @ 0..3 => Err(format!("{few}")),
             _ => Ok(()),
         }
