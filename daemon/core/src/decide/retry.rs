@@ -112,7 +112,7 @@ impl Retries {
 
     /// The verdict to carry out in place of `verdict`: the same, a wait, or the next method.
     pub fn review(&mut self, view: &MemberView, verdict: MemberVerdict) -> MemberVerdict {
-        self.forget_obsolete(&verdict);
+        self.forget_obsolete(view.postgres, &verdict);
         let operation = Operation::of(&verdict.action);
         let Some(failures) = self.failures.get(&operation) else {
             return verdict;
@@ -137,8 +137,12 @@ impl Retries {
         }
     }
 
-    fn forget_obsolete(&mut self, verdict: &MemberVerdict) {
-        if matches!(verdict.reason, Reason::Following(..) | Reason::Serving(_)) {
+    fn forget_obsolete(&mut self, postgres: &PostgresStatus, verdict: &MemberVerdict) {
+        // A standby with a WAL gap also follows between two clones, but does not stream.
+        let is_disconnected = matches!(postgres, PostgresStatus::Standby(standby)
+            if !standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming));
+        if !is_disconnected && matches!(verdict.reason, Reason::Following(..) | Reason::Serving(_))
+        {
             self.failures.clear();
         }
         let purpose = match &verdict.action {

@@ -6,12 +6,19 @@ use cluster_core::change::Command;
 use cluster_core::change::feature::{self, FEATURE_VERSION};
 use cluster_core::decide::candidate::assess;
 use cluster_core::decide::cluster::summarize;
+use cluster_core::decide::retry::Retries;
+use cluster_core::decide::{Reason, decide_member};
+use cluster_core::model::Epoch;
 use cluster_core::model::check::CheckResult;
 use cluster_core::model::flush_marks::FlushMarks;
+use cluster_core::model::lease::Moment;
+use cluster_core::model::member::Health;
+use cluster_core::model::postgres::Follows;
 use cluster_core::model::{Incarnation, Lsn, PostgresStatus, RequestId, RequestKind};
 
 use crate::cluster::{done, name, revoke};
-use crate::decisions::{Look, primary, report};
+use crate::decisions::{Look, primary, report, standby};
+use crate::room::with_view;
 
 fn summary(look: &Look) -> &'static str {
     look.asked(&[], summarize).reason().code()
@@ -91,4 +98,45 @@ fn a_new_feature_needs_every_member() {
     assert_eq!(check(&look, FEATURE_VERSION), Ok(()));
     look.reports.remove(&name("c"));
     assert!(check(&look, FEATURE_VERSION).is_err());
+}
+
+#[test]
+fn failed_clones_back_off_until_the_standby_streams() {
+    let (look, health) = (Look::new(), Health::default());
+    let review = |retries: &mut Retries, postgres: &PostgresStatus| {
+        with_view(
+            &look.state,
+            postgres,
+            None,
+            false,
+            &look.reports,
+            &health,
+            |view| retries.review(view, decide_member(view)),
+        )
+    };
+    let following = |is_streaming: bool| {
+        let mut status = standby(200);
+        if let PostgresStatus::Standby(standby) = &mut status {
+            standby.follows = Some(Follows {
+                member: name("a"),
+                epoch: Epoch(1),
+            });
+            standby.receiver.take_if(|_| !is_streaming);
+        }
+        status
+    };
+    let mut retries = Retries::default();
+    let clone = review(&mut retries, &PostgresStatus::Empty).action;
+    for seconds in [1, 2, 4, 8, 16, 32, 64, 120, 120] {
+        retries.failed(&clone, Moment::default(), "cause".to_owned());
+        assert_eq!(
+            review(&mut retries, &following(false)).reason.code(),
+            "following"
+        );
+        let waits = review(&mut retries, &PostgresStatus::Empty).reason;
+        assert_eq!(waits, Reason::BackingOff(Duration::from_secs(seconds)));
+    }
+    assert!(retries.clone_is_exhausted());
+    review(&mut retries, &following(true));
+    assert_eq!(retries.check(), CheckResult::Passed);
 }

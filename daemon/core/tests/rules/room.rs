@@ -83,6 +83,27 @@ pub fn healthy_b(
     reports: &BTreeMap<MemberName, Seen>,
     health: &Health,
 ) -> MemberVerdict {
+    with_view(
+        state,
+        postgres,
+        room,
+        in_place,
+        reports,
+        health,
+        decide_member,
+    )
+}
+
+/// Calls `ask` with the view of member `b`.
+pub fn with_view<T>(
+    state: &ClusterState,
+    postgres: &PostgresStatus,
+    room: Option<&NoRoom>,
+    in_place: bool,
+    reports: &BTreeMap<MemberName, Seen>,
+    health: &Health,
+    ask: impl FnOnce(&MemberView) -> T,
+) -> T {
     let me: MemberName = name("b");
     let durable = Durable {
         incarnation: Some(Incarnation(1)),
@@ -95,7 +116,7 @@ pub fn healthy_b(
         is_empty: !matches!(postgres, PostgresStatus::Standby(_)),
         ..ProcessSet::default()
     };
-    decide_member(&MemberView {
+    ask(&MemberView {
         now: Moment::default(),
         me: &me,
         is_witness: false,
