@@ -12,19 +12,19 @@ use super::{Error, Postgres};
 
 /// Settings that the members' roles take over from the daemon's session. A role's default
 /// overrides those of the database and the cluster, also where only a superuser could.
-const ROLE_SETTINGS: [&str; 4] = [
-    "session_preload_libraries",
-    "local_preload_libraries",
-    "default_transaction_isolation",
-    "search_path",
-];
+const ROLE_SETTINGS: [&str; 2] = ["default_transaction_isolation", "search_path"];
 
-/// Whether both roles ($1, $2) exist and one lacks a privilege, a function ($3) or a setting ($4).
+/// Replaces the users' session libraries with one that is always installed. An empty list would make
+/// `pg_dumpall` write invalid SQL, and so break `pg_upgrade`.
+const SESSION_LIBRARIES: &str = "session_preload_libraries=plpgsql";
+
+/// Whether both roles ($1, $2) exist and one lacks a privilege, a function ($3) or a setting ($4, $5).
 const NEEDS_PRIVILEGES: &str = "\
 SELECT count(*) = 2 AND NOT bool_and(r.rolconnlimit = -1 \
   AND has_database_privilege(r.oid, current_database(), 'CONNECT') \
   AND (r.rolname <> $2 OR (SELECT bool_and(has_function_privilege(r.oid, f, 'EXECUTE')) \
     FROM unnest($3::text[]) f)) \
+  AND $5::text = ANY (coalesce(r.rolconfig, '{}')) \
   AND coalesce(r.rolconfig, '{}') @> ARRAY(SELECT s || '=' || current_setting(s) FROM unnest($4::text[]) s)) \
 FROM pg_roles r WHERE r.rolname = $1 OR r.rolname = $2";
 
@@ -110,7 +110,13 @@ impl Postgres {
             .query_one(
                 limit,
                 NEEDS_PRIVILEGES,
-                &[replication, rewind, &functions, &settings],
+                &[
+                    replication,
+                    rewind,
+                    &functions,
+                    &settings,
+                    &SESSION_LIBRARIES,
+                ],
             )
             .await?;
         if row.get(0) {
@@ -159,6 +165,7 @@ impl Postgres {
         let mut text = String::from("SET LOCAL session_replication_role = replica;");
         for role in [&replication, &rewind] {
             text += &format!("ALTER ROLE {role} CONNECTION LIMIT -1;");
+            text += &format!("ALTER ROLE {role} SET {SESSION_LIBRARIES};");
             for name in self.role_settings() {
                 text += &format!("ALTER ROLE {role} SET {name} FROM CURRENT;");
             }
