@@ -250,7 +250,8 @@ impl Postgres {
             replay_delay_ms: None,
             replayed_at_unix_ms: None,
             replay_paused: false,
-            replay_is_held: is_sealed
+            // Also when attached: blocked replay starts no receiver, which is not the primary's fault.
+            replay_is_held: receiver.is_none()
                 && replayed_end.is_none()
                 && startup.replay == Replay::Blocked,
             has_too_little: false,
