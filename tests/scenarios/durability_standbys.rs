@@ -13,8 +13,9 @@ use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE, NO_FAILOVER};
 
-/// A standby that answers so rarely is gray: longer than it may be late in `lan`.
-const SLOW: Duration = Duration::from_millis(1400);
+/// Longer than a standby may be late (1 s), plus the three polls that the primary needs to notice and
+/// report it. Shorter than `wal_sender_timeout`.
+const SLOW: Duration = Duration::from_millis(2500);
 
 /// Waits until the rule is the other standby alone and rows come in; how long nobody could write.
 fn goes_on_without(

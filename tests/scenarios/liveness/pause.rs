@@ -8,7 +8,9 @@ use nix::sys::signal::Signal;
 use crate::drill::LEASE;
 
 fn is_stopped(cluster: &Cluster, member: usize) -> Result<(), String> {
-    let processes = cluster.members[member].postgres_processes();
+    let mut processes = cluster.members[member].postgres_processes();
+    // The daemon also runs `postgres` to check its version and configuration.
+    processes.retain(|(_, title)| title.starts_with("postgres: "));
     processes
         .is_empty()
         .then_some(())
