@@ -166,6 +166,7 @@ impl Postgres {
         for role in [&replication, &rewind] {
             text += &format!("ALTER ROLE {role} CONNECTION LIMIT -1;");
             text += &format!("ALTER ROLE {role} SET {SESSION_LIBRARIES};");
+            text += &format!("ALTER ROLE {role} RESET local_preload_libraries;");
             for name in self.role_settings() {
                 text += &format!("ALTER ROLE {role} SET {name} FROM CURRENT;");
             }
