@@ -196,6 +196,9 @@ fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
         return prove_place(view, reign, standby);
     };
     match relation(view, timeline, end, reign) {
+        Relation::OnLine if standby.replay_is_held && is_needed_for_commits(view, reign) => {
+            seal::replay_everything(reign.epoch)
+        }
         Relation::OnLine => {
             let stream = || {
                 let to = cascade::source(view, reign);
@@ -207,6 +210,25 @@ fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
         Relation::Diverged { fork } => diverged(view, reign, (timeline, end), fork),
         Relation::Unknown => clone(view, reign, "its timeline is not the cluster's"),
     }
+}
+
+/// Whether a new primary in `strict` mode has too few synchronous standbys without this one. A standby
+/// starts no WAL receiver while its replay is blocked.
+fn is_needed_for_commits(view: &MemberView, reign: &Reign) -> bool {
+    let can_stream = |name: &&MemberName| {
+        let seen = view.reports.get(*name);
+        let seen = seen.filter(|seen| *name != view.me && seen.age <= view.times.lease);
+        matches!(
+            seen.map(|seen| &seen.report.postgres),
+            Some(PostgresStatus::Standby(other)) if !other.replay_is_held || other.receiver.is_some()
+        )
+    };
+    view.state.settings.mode == Mode::Strict
+        && !reign.is_activated
+        && view.state.live_rules.last().is_some_and(|rule| {
+            let others = rule.set.keys().filter(can_stream).count() as u64;
+            rule.set.contains_key(view.me) && others < u64::from(rule.k)
+        })
 }
 
 /// A diverged standby is stopped to be rewound, unless its WAL proves that a primary was rolled back.

@@ -278,3 +278,37 @@ fn in_async_what_only_a_held_standby_has_is_not_left_behind() {
     };
     assert_eq!(granted.member, name("b"));
 }
+
+#[test]
+fn a_held_standby_replays_before_attaching_only_if_strict_commits_need_it() {
+    for (mode, named, is_needed) in [
+        (Mode::Strict, "b", true),
+        (Mode::Strict, "a", false),
+        (Mode::Sync, "b", false),
+    ] {
+        let mut state = revoked();
+        state.settings.mode = mode;
+        let candidate = SealReport {
+            member: name("c"),
+            ..of_line(200)
+        };
+        let sealed = vec![of_line(200), candidate];
+        let wanted = grant(&state, "c", rule(2, 2, 1, &[named]), sealed);
+        assert!(put(&mut state, wanted).is_ok());
+        let (epoch, member, fork) = (Epoch(2), name("c"), Lsn(200));
+        done(
+            &mut state,
+            Command::Promoted {
+                epoch,
+                member,
+                fork,
+            },
+        );
+        let action = asked(&state, held(200, 150), Some(&of_line(200)));
+        if is_needed {
+            assert_eq!(action, Action::ReplayEverything { epoch });
+        } else {
+            assert!(matches!(action, Action::Attach { .. }), "{action:?}");
+        }
+    }
+}
