@@ -43,6 +43,7 @@ pub mod tablespaces;
 mod upload;
 pub mod verify;
 pub mod wal;
+pub mod wal_reader;
 
 pub use chain::Extent;
 pub use error::Error;

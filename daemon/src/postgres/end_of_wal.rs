@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use cluster_backup::wal_reader::{self, Segments};
 use cluster_core::model::{Lsn, TimelineId};
 
-use super::wal::{self, Segments};
 use super::{Error, Postgres};
 
 /// Long enough to read all WAL since the last checkpoint.
@@ -52,7 +52,7 @@ impl Postgres {
 }
 
 async fn read_end(segments: Segments, from: Lsn) -> Result<Option<Lsn>, Error> {
-    let reading = tokio::task::spawn_blocking(move || wal::end_of_wal(&segments, from));
+    let reading = tokio::task::spawn_blocking(move || wal_reader::end_of_wal(&segments, from));
     let why = match tokio::time::timeout(LIMIT, reading).await {
         Ok(Ok(Ok(end))) => return Ok(end),
         Ok(Ok(Err(error))) => error.to_string(),

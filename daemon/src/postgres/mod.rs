@@ -80,7 +80,6 @@ mod tablespaces;
 mod tool;
 mod trial;
 mod version;
-mod wal;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};

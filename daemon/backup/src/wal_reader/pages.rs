@@ -7,8 +7,6 @@ use std::path::PathBuf;
 
 use cluster_core::model::{Lsn, TimelineId};
 
-use crate::postgres::data_dir::segment_suffix;
-
 /// Sizes of a page header. The first page of a segment has the long one.
 const SHORT_HEADER: usize = 24;
 const LONG_HEADER: usize = 40;
@@ -24,8 +22,10 @@ const FIRST_IS_OVERWRITE_CONTRECORD: u16 = 8;
 const ALL_FLAGS: u16 = 0xF;
 
 /// The segment files of one timeline.
-pub(in crate::postgres) struct Segments {
+pub struct Segments {
+    /// The directory that holds them.
     pub directory: PathBuf,
+    /// The timeline in their names.
     pub timeline: TimelineId,
     /// `wal_segment_size`, in bytes.
     pub size: u64,
@@ -38,8 +38,8 @@ impl Segments {
     }
 
     fn name(&self, position: Lsn) -> String {
-        let suffix = segment_suffix(position, self.size);
-        format!("{:08X}{suffix}", self.timeline.0)
+        let (high, low) = (position.0 >> 32, (position.0 & 0xFFFF_FFFF) / self.size);
+        format!("{:08X}{high:08X}{low:08X}", self.timeline.0)
     }
 
     fn error(&self, position: Lsn, error: &io::Error) -> io::Error {
@@ -82,9 +82,13 @@ pub(super) struct Page<'a> {
     pub overwrites_continuation: bool,
 }
 
+/// Puts the segment with this number into the directory, if it exists.
+pub(crate) type Fetch<'a> = &'a dyn Fn(u64) -> io::Result<()>;
+
 /// Reads pages in ascending order.
 pub(super) struct Pages<'a> {
     segments: &'a Segments,
+    fetch: Fetch<'a>,
     magic: [u8; 2],
     file: File,
     file_number: u64,
@@ -94,7 +98,7 @@ pub(super) struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     /// Opens the segment of `position`. `None` if it is preallocated or recycled, and not written.
-    pub fn open(segments: &'a Segments, position: Lsn) -> io::Result<Option<Pages<'a>>> {
+    pub fn open(segments: &'a Segments, position: Lsn, fetch: Fetch<'a>) -> io::Result<Option<Pages<'a>>> {
         let named = |error| segments.error(position, &error);
         let file = File::open(segments.path(position)).map_err(named)?;
         let mut header = [0; LONG_HEADER];
@@ -113,6 +117,7 @@ impl<'a> Pages<'a> {
         }
         Ok(Some(Pages {
             segments,
+            fetch,
             magic: field(&header, 0),
             file,
             file_number,
@@ -167,6 +172,7 @@ impl<'a> Pages<'a> {
     fn load(&mut self, address: u64) -> io::Result<()> {
         let size = self.segments.size;
         if address / size != self.file_number {
+            (self.fetch)(address / size)?;
             self.file = File::open(self.segments.path(Lsn(address)))?;
             self.file_number = address / size;
         }
