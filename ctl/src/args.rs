@@ -870,7 +870,7 @@ pub struct Restore {
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct RestoreTarget {
-    /// Every commit until this moment, inclusive, with its time zone: "2026-11-21 10:00:00+00"
+    /// Every commit up to this time, inclusive: "2026-11-21 10:00:00 UTC", "15 minutes ago"
     #[arg(long, value_name = "TIME")]
     pub to: Option<String>,
     /// Every record until this position, inclusive

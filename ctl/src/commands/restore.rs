@@ -80,9 +80,14 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), Stop> {
             status.cluster, plan.target
         ))?;
     }
+    let mut confirmed = target(&args.target);
+    // A relative time must not move between the plan and its confirmation.
+    if let Some(v1::restore_target::Target::Time(time)) = &mut confirmed.target {
+        time.clone_from(&plan.target);
+    }
     let message = v1::BeginRestoreRequest {
         request_id: format!("{:016x}", rand::random::<u64>()),
-        target: Some(target(&args.target)),
+        target: Some(confirmed),
         backup: plan.backup.clone(),
         member: plan.member.clone(),
         by: by(args.change.reason.as_deref()),

@@ -40,6 +40,7 @@ pub mod stream;
 mod streams;
 pub mod survey;
 pub mod tablespaces;
+pub mod time;
 mod upload;
 pub mod verify;
 pub mod wal;

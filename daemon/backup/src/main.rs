@@ -33,7 +33,6 @@ use cluster_backup::restore::{self, Plan, Target, Wanted, moment};
 use cluster_backup::tablespaces::Homes;
 use cluster_backup::{Options, Repository, holds, manifest};
 use cluster_core::model::Lsn;
-use jiff::Timestamp;
 
 /// Recovery takes a plain failure for "there is no such file" and ends. Anything above 125 stops it.
 /// Source: PostgreSQL's manual on restore_command.
@@ -181,7 +180,7 @@ fn passed_on(place: &Place, unlock: &Unlock) -> anyhow::Result<Vec<String>> {
 /// Up to where.
 #[derive(Args)]
 struct TargetFlags {
-    /// Up to this moment, inclusive, with its time zone: "2026-11-21 10:00:00+00".
+    /// Up to this time, inclusive: "2026-11-21 10:00:00 UTC", "15 minutes ago".
     #[arg(long, group = "target")]
     to: Option<String>,
     /// Up to this position, inclusive.
@@ -329,10 +328,7 @@ async fn list(place: &Place, json: bool) -> anyhow::Result<()> {
 
 fn target(flags: &TargetFlags) -> anyhow::Result<Target> {
     if let Some(text) = &flags.to {
-        let at: Timestamp = text.parse().with_context(|| {
-            format!("`{text}` is no moment with a time zone (like 2026-11-21 10:00:00+00)")
-        })?;
-        return Ok(Target::Time(at));
+        return Ok(Target::Time(cluster_backup::time::parse(text)?));
     }
     let lsn = flags.lsn.map(Target::Lsn);
     let xid = flags.xid.map(Target::Xid);

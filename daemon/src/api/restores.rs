@@ -43,9 +43,7 @@ fn target(asked: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
         None | Some(Target::Latest(false)) => return Err("to which moment?".to_owned()),
         Some(Target::Latest(true)) => RestoreTarget::Latest,
         Some(Target::Time(text)) => {
-            let at: Timestamp = text.trim().parse().map_err(|_| {
-                format!("`{text}` is no moment with a time zone (like 2026-11-21 10:00:00+00)")
-            })?;
+            let at = cluster_backup::time::parse(text).map_err(|error| error.to_string())?;
             RestoreTarget::Time(at.to_string())
         }
         Some(Target::Lsn(text)) => {

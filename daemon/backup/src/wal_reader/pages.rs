@@ -98,7 +98,11 @@ pub(super) struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     /// Opens the segment of `position`. `None` if it is preallocated or recycled, and not written.
-    pub fn open(segments: &'a Segments, position: Lsn, fetch: Fetch<'a>) -> io::Result<Option<Pages<'a>>> {
+    pub fn open(
+        segments: &'a Segments,
+        position: Lsn,
+        fetch: Fetch<'a>,
+    ) -> io::Result<Option<Pages<'a>>> {
         let named = |error| segments.error(position, &error);
         let file = File::open(segments.path(position)).map_err(named)?;
         let mut header = [0; LONG_HEADER];

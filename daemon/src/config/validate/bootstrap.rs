@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_core::model::{Lsn, MemberKind};
-use jiff::Timestamp;
 
 use super::super::BootstrapConfig;
 use super::super::file::{BackupTable, BootstrapRestoreTable, BootstrapTable};
@@ -99,11 +98,9 @@ impl Check<'_> {
             self.private("bootstrap.restore.identity", file);
         }
         if let Some(text) = &table.to
-            && let Err(error) = text.parse::<Timestamp>()
+            && let Err(error) = cluster_backup::time::parse(text)
         {
-            let text =
-                format!("`{text}`: {error} (with its time zone: \"2026-11-21 10:00:00+00\")");
-            self.problem("bootstrap.restore.to", text);
+            self.problem("bootstrap.restore.to", error);
         }
         if let Some(text) = &table.lsn
             && let Err(error) = text.parse::<Lsn>()
