@@ -164,6 +164,20 @@ impl Ahead {
     }
 }
 
+/// Removes the prefetched segments of a stopped server, after its prefetcher has exited.
+pub fn discard(data: &Path) -> std::io::Result<()> {
+    let folder = data.join("pg_wal").join(AHEAD);
+    if !folder.try_exists()? {
+        return Ok(());
+    }
+    let lock = File::create(folder.join(LOCK))?;
+    flock(&lock, FlockOperation::LockExclusive)?;
+    // A prefetcher that is only starting would create its lock file again.
+    let discarded = folder.with_extension("discarded");
+    fs::rename(folder, &discarded)?;
+    fs::remove_dir_all(discarded)
+}
+
 /// How many segments lie ready at most.
 fn depth(size: SegmentSize) -> u64 {
     (ROOM / size.bytes()).clamp(1, MOST)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
+use std::time::Duration;
 
 use cluster_core::model::TimelineId;
 use cluster_core::model::timeline::parse_history;
@@ -10,6 +11,11 @@ use crate::lineage::{self, Histories, SegmentSize};
 use crate::manifest::Manifest;
 use crate::names::{self, WalName};
 use crate::{Error, Repository, streams};
+
+/// The archiver uploads up to this many segments at once, so they may appear in any order.
+pub(crate) const IN_FLIGHT: u64 = 9;
+/// How long after a later segment was stored an earlier one is still expected, in milliseconds.
+const UPLOAD_GRACE_MS: i64 = 10_000;
 
 /// What a long page header says, at the beginning of each segment.
 /// Source: XLogLongPageHeaderData of PostgreSQL 14 to 18.
@@ -119,6 +125,37 @@ impl Archive {
         }
     }
 
+    /// Waits briefly for missing segments that may still be uploading, and adds those that arrive.
+    pub(crate) async fn await_uploads(
+        &mut self,
+        repository: &Repository,
+        database: u64,
+        missing: &[WalName],
+    ) -> Result<(), Error> {
+        let newest = self.objects.values().flatten().next_back();
+        let Some(newest) = newest.filter(|_| (1..=IN_FLIGHT).contains(&(missing.len() as u64)))
+        else {
+            return Ok(());
+        };
+        let stored = repository.stored_unix_ms(newest).await?.unwrap_or(0);
+        let now = || jiff::Timestamp::now().as_millisecond();
+        let deadline = stored.min(now()) + UPLOAD_GRACE_MS;
+        for name in missing {
+            loop {
+                let objects = repository.list(&name.folder(database)).await?;
+                if !objects.is_empty() {
+                    self.objects.insert(name.clone(), objects);
+                    break;
+                }
+                if now() >= deadline {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(250)).await;
+            }
+        }
+        Ok(())
+    }
+
     /// The newest timeline that somebody used: the main line of everything that is here.
     pub fn main_line(&self, backups: &[Manifest]) -> TimelineId {
         let archived = self.objects.keys().filter(|name| name.is_segment());
@@ -205,13 +242,12 @@ pub(crate) async fn read_text(repository: &Repository, object: &str) -> Result<S
     text.await
 }
 
-async fn read_header(
+pub(crate) async fn read_header(
     repository: &Repository,
     object: &str,
 ) -> Result<Option<SegmentHeader>, Error> {
-    let wanted = names::hash_of(object).unwrap_or_default().to_owned();
     let failed = streams::broken("read", object);
-    let head = streams::read_object(repository, object, Some(&wanted), move |content| {
+    let head = streams::read_beginning(repository, object, move |content| {
         let mut head = Vec::new();
         let limit = SegmentHeader::BYTES as u64;
         content.take(limit).read_to_end(&mut head).map_err(failed)?;

@@ -41,10 +41,10 @@ pub fn combine(program: &Path, plan: &Plan) -> Result<(), Error> {
     command.args(["--no-sync", "--manifest-checksums=CRC32C", "--output"]);
     command.arg(&whole);
     let is_one_volume = plan.tablespaces.values().all(|it| it.starts_with(into));
-    if plan.backup.major >= LINKS && is_one_volume {
+    if plan.route.backup.major >= LINKS && is_one_volume {
         command.arg("--link");
     }
-    for (number, place) in part_tablespaces(into, last, &plan.backup) {
+    for (number, place) in part_tablespaces(into, last, &plan.route.backup) {
         if let Some(ours) = plan.tablespaces.get(&number) {
             command.arg(format!("--tablespace-mapping={}", mapping(&place, ours)));
         }

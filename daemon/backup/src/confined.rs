@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use landlock::{
-    ABI, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, RulesetStatus,
+    ABI, AccessFs, AccessNet, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, RulesetStatus,
     path_beneath_rules,
 };
 
@@ -29,6 +29,9 @@ pub struct Flags {
     /// Not at all where the kernel cannot refuse it: a server that is in use has tablespaces here.
     #[arg(long)]
     strict: bool,
+    /// Also refuse outgoing TCP connections (Linux 6.7 or later).
+    #[arg(long)]
+    offline: bool,
     /// The program and its arguments.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -40,8 +43,11 @@ pub fn become_it(flags: &Flags) -> Result<Infallible> {
     let writing = AccessFs::from_write(ABI::V3);
     let allowed = flags.below.iter().map(PathBuf::as_path);
     let allowed = allowed.chain([Path::new(ALWAYS)]);
-    let restricted = Ruleset::default()
-        .handle_access(writing)?
+    let mut ruleset = Ruleset::default().handle_access(writing)?;
+    if flags.offline {
+        ruleset = ruleset.handle_access(AccessNet::ConnectTcp)?;
+    }
+    let restricted = ruleset
         .create()?
         .add_rules(path_beneath_rules(allowed, writing))?
         .restrict_self()?;
@@ -60,16 +66,25 @@ pub fn become_it(flags: &Flags) -> Result<Infallible> {
     Err(failed).with_context(|| format!("run {}", Path::new(program).display()))
 }
 
-/// `program`, for which the caller adds the arguments.
-pub fn command(program: &Path, below: &[&Path], is_strict: bool) -> Result<Command> {
-    let mut command = Command::new(std::env::current_exe().context("find this program")?);
-    command.arg("confined");
-    if is_strict {
-        command.arg("--strict");
+/// The restrictions of a program that is started through this subcommand.
+#[derive(Clone, Default)]
+pub struct Confinement {
+    pub below: Vec<PathBuf>,
+    pub is_strict: bool,
+    pub is_offline: bool,
+}
+
+impl Confinement {
+    /// `program`, for which the caller adds the arguments.
+    pub fn command(&self, program: &Path) -> Result<Command> {
+        let mut command = Command::new(std::env::current_exe().context("find this program")?);
+        command.arg("confined");
+        command.args(self.is_strict.then_some("--strict"));
+        command.args(self.is_offline.then_some("--offline"));
+        for folder in &self.below {
+            command.arg("--below").arg(folder);
+        }
+        command.arg("--").arg(program);
+        Ok(command)
     }
-    for folder in below {
-        command.arg("--below").arg(folder);
-    }
-    command.arg("--").arg(program);
-    Ok(command)
 }

@@ -92,14 +92,21 @@ async fn pause(config: &Config, version: i32) -> Result<CancelToken> {
 }
 
 /// The same of a server on which nothing changes.
-pub async fn of_copy(conninfo: &str) -> Result<Counted> {
-    let config: Config = conninfo.parse()?;
-    let first = connect(&config, None).await?;
-    let sessions = sessions(&config, &first).await?;
-    for (_, session) in &sessions {
-        session.batch_execute("BEGIN").await?;
+pub async fn of_copy(config: &Config, at: Lsn) -> Result<Counted> {
+    count(at, &sessions(config, &connect(config, None).await?).await?).await
+}
+
+/// Rolls back the prepared transactions of a copy, whose locks would block reading its tables.
+pub async fn roll_back_prepared(config: &Config) -> Result<()> {
+    const OWN: &str = "SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts WHERE database = current_database()";
+    const AFFECTED: &str = "SELECT DISTINCT database::text FROM pg_prepared_xacts";
+    for database in connect(config, None).await?.query(AFFECTED, &[]).await? {
+        let session = connect(config, Some(database.try_get(0)?)).await?;
+        for statement in session.query(OWN, &[]).await? {
+            session.batch_execute(statement.try_get(0)?).await?;
+        }
     }
-    count(replayed(&first).await?, &sessions).await
+    Ok(())
 }
 
 async fn sessions(config: &Config, first: &Client) -> Result<Vec<(String, Client)>> {
@@ -112,7 +119,7 @@ async fn sessions(config: &Config, first: &Client) -> Result<Vec<(String, Client
     Ok(sessions)
 }
 
-async fn connect(config: &Config, database: Option<&str>) -> Result<Client> {
+pub async fn connect(config: &Config, database: Option<&str>) -> Result<Client> {
     let mut config = config.clone();
     if let Some(database) = database {
         config.dbname(database);
@@ -123,7 +130,7 @@ async fn connect(config: &Config, database: Option<&str>) -> Result<Client> {
     Ok(client)
 }
 
-async fn one<T: for<'a> tokio_postgres::types::FromSql<'a>>(
+pub async fn one<T: for<'a> tokio_postgres::types::FromSql<'a>>(
     client: &Client,
     sql: &str,
 ) -> Result<T> {

@@ -149,6 +149,23 @@ pub enum Error {
     /// A restore that cannot begin; nothing was touched.
     #[error("{0}")]
     Refused(String),
+    /// The WAL up to a recovery target has not been archived yet.
+    #[error("{0}")]
+    NotArchived(String),
+    /// WAL is missing before a recovery target, and later WAL exists.
+    #[error(
+        "the WAL archive has a gap of {segments} segment(s) starting at {first}; the last reachable time is \
+         {last_reachable}. To give up the commits after the gap, restore to that time, or use \
+         `clusterd-backup restore --stop-at-gap`"
+    )]
+    Gap {
+        /// The first missing segment.
+        first: String,
+        /// The number of consecutive missing segments.
+        segments: u64,
+        /// The last target before the gap.
+        last_reachable: String,
+    },
     /// A thread was given up.
     #[error("{0} was given up")]
     GivenUp(&'static str),

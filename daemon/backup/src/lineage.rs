@@ -22,6 +22,12 @@ pub struct Segment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSize(u64);
 
+impl Default for SegmentSize {
+    fn default() -> SegmentSize {
+        SegmentSize(16 << 20)
+    }
+}
+
 impl SegmentSize {
     /// None when PostgreSQL knows no such size.
     pub fn new(bytes: u64) -> Option<SegmentSize> {

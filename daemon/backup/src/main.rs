@@ -12,9 +12,11 @@ mod key;
 mod member_flags;
 mod prune_command;
 mod rebuild;
-mod sandbox;
+mod recovery;
+mod restore_command;
 mod sandbox_command;
 mod snapshot_command;
+mod tool;
 mod trial;
 mod verify_command;
 mod who;
@@ -26,13 +28,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::builder::TypedValueParser as _;
 use clap::{Args, Parser, Subcommand};
 use cluster_backup::archive::chain;
 use cluster_backup::names::WalName;
-use cluster_backup::restore::{self, Plan, Target, Wanted, moment};
-use cluster_backup::tablespaces::Homes;
-use cluster_backup::{Options, Repository, holds, manifest};
-use cluster_core::model::Lsn;
+use cluster_backup::restore::{Target, moment};
+use cluster_backup::{Options, Repository, manifest};
+use cluster_core::model::{Lsn, TimelineId};
 
 /// Recovery takes a plain failure for "there is no such file" and ends. Anything above 125 stops it.
 /// Source: PostgreSQL's manual on restore_command.
@@ -78,7 +80,7 @@ enum Command {
         json: bool,
     },
     /// Restore a copy for itself into an empty directory, up to a point in time.
-    Restore(RestoreFlags),
+    Restore(restore_command::Flags),
     /// A copy up to a point in time that runs for itself, and is removed after a while. clusterd runs it.
     #[command(hide = true)]
     Sandbox(sandbox_command::Flags),
@@ -195,34 +197,9 @@ struct TargetFlags {
     /// Everything that was archived (the default).
     #[arg(long, group = "target")]
     latest: bool,
-}
-
-#[derive(Args)]
-struct RestoreFlags {
-    #[command(flatten)]
-    repository: Place,
-    #[command(flatten)]
-    unlock: Unlock,
-    /// An empty or new directory, absolute; it becomes the data directory.
-    #[arg(long)]
-    into: PathBuf,
-    #[command(flatten)]
-    target: TargetFlags,
-    /// From this backup; without it the newest that was complete before the target.
-    #[arg(long)]
-    backup: Option<String>,
-    /// Print what would be done; touch nothing.
-    #[arg(long)]
-    dry_run: bool,
-    /// Take no lease: whoever starts this holds one.
-    #[arg(long, hide = true)]
-    no_lease: bool,
-    /// Start it, wait for the target, and print how to reach it. Not as root.
-    #[arg(long, requires = "bin_dir")]
-    start: bool,
-    /// Where PostgreSQL's programs are; a transaction or a restore point is searched for with pg_waldump.
-    #[arg(long)]
-    bin_dir: Option<PathBuf>,
+    /// Follow this timeline instead of the one that the target implies.
+    #[arg(long, value_parser = clap::value_parser!(u32).map(TimelineId))]
+    timeline: Option<TimelineId>,
 }
 
 fn main() -> ExitCode {
@@ -245,7 +222,7 @@ fn main() -> ExitCode {
         Command::List { repository, json } => {
             run(list(&repository, json)).map(|()| ExitCode::SUCCESS)
         }
-        Command::Restore(flags) => run(restore(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Restore(flags) => run(restore_command::run(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Sandbox(flags) => run(sandbox_command::run(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Rebuild(flags) => run(rebuild::rebuild(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Snapshot(command) => Ok(snapshot_command::run(&command)),
@@ -273,7 +250,10 @@ fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(work)
+    let outcome = runtime.block_on(Box::pin(work));
+    // A cancelled search may still be waiting for the repository.
+    runtime.shutdown_timeout(Duration::from_secs(5));
+    outcome
 }
 
 fn push(socket: &Path, name: &str) -> anyhow::Result<()> {
@@ -334,92 +314,4 @@ fn target(flags: &TargetFlags) -> anyhow::Result<Target> {
     let xid = flags.xid.map(Target::Xid);
     let name = flags.name.clone().map(Target::Name);
     Ok(lsn.or(xid).or(name).unwrap_or(Target::Latest))
-}
-
-async fn restore(flags: &RestoreFlags) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        flags.into.is_absolute(),
-        "--into {} is not absolute",
-        flags.into.display()
-    );
-    let repository = flags.repository.open(&flags.unlock)?;
-    let target = target(&flags.target)?;
-    let waldump = flags.bin_dir.as_ref().map(|it| it.join("pg_waldump"));
-    if let Target::Xid(_) | Target::Name(_) = target
-        && waldump.is_none()
-        && flags.backup.is_none()
-    {
-        anyhow::bail!(
-            "where {target} lies is not known: with --bin-dir the archive is searched for it, or name a \
-             --backup that was complete before it"
-        );
-    }
-    let asked = Wanted {
-        target,
-        database: None,
-        backup: flags.backup.as_deref(),
-        into: &flags.into,
-        waldump: waldump.as_deref(),
-        homes: Homes::Inside,
-    };
-    let plan = restore::plan(&repository, asked).await?;
-    tell(&plan);
-    if flags.dry_run {
-        println!("Dry run: nothing was touched.");
-        return Ok(());
-    }
-    let bin_dir = flags.bin_dir.as_deref().filter(|_| flags.start);
-    if let Some(bin_dir) = bin_dir {
-        sandbox::require(bin_dir, plan.backup.major)?;
-    }
-    let (place, unlock) = (&flags.repository, &flags.unlock);
-    let database = plan.backup.database;
-    let fetch = fetch_command::command_line(place, unlock, database, plan.timeline)?;
-    let lease = match flags.no_lease {
-        true => None,
-        false => who::lease_of_restore(&repository, &plan.backup).await?,
-    };
-    restore::perform(&repository, &plan, &fetch).await?;
-    println!("Restored into {}.", plan.into.display());
-    match bin_dir {
-        Some(bin_dir) => {
-            sandbox::start(bin_dir, &plan)?;
-            // At the target it needs the repository no more. One that is started by hand does, until the
-            // lease expires.
-            if let Some(lease) = lease {
-                holds::give_back(&repository, plan.backup.database, &lease.id).await;
-            }
-            Ok(())
-        }
-        None => {
-            let place = plan.into.display();
-            println!(
-                "Start it as the owner of the directory, so that it cannot write into tablespaces of other servers here:\n  \
-                 clusterd-backup confined --below {place} -- pg_ctl -D {place} -w start"
-            );
-            Ok(())
-        }
-    }
-}
-
-fn tell(plan: &Plan) {
-    for why in &plan.passed_over {
-        println!("Passed over: {why}.");
-    }
-    let backup = &plan.backup;
-    println!(
-        "From backup {} of {} (complete {}, consistent at {} on timeline {}, {} bytes{}), then WAL until {}, along timeline {}.",
-        backup.id,
-        backup.member,
-        moment(backup.ended_unix_ms),
-        backup.end,
-        backup.timeline,
-        plan.bytes,
-        match plan.builds_on.len() {
-            0 => String::new(),
-            before => format!(", with the {before} it builds on"),
-        },
-        plan.target,
-        plan.timeline,
-    );
 }

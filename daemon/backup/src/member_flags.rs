@@ -6,8 +6,6 @@ use clap::Args;
 use cluster_backup::tablespaces::{self, Own};
 use cluster_core::model::tablespace::read_mapping;
 
-use crate::sandbox;
-
 /// It becomes a member's data: tablespaces come to where they lay. Else they are below `--into`.
 #[derive(Args)]
 pub struct MemberFlags {
@@ -40,8 +38,7 @@ impl MemberFlags {
 
     /// Where recovery has to create a tablespace that the backup does not know, when it ended because of that and may: on a host
     /// without data nobody else's is there.
-    pub fn may_create(&self, into: &Path, log: &Path) -> Option<PathBuf> {
-        let place = sandbox::wanted_tablespace(log)?;
+    pub fn may_create(&self, into: &Path, place: PathBuf) -> Option<PathBuf> {
         if self.replaces.as_deref() != Some(into) || tablespaces::cannot_take(&place).is_some() {
             return None;
         }

@@ -1,59 +1,26 @@
 //! What a restore will do: from which backup, up to where, along which timeline. Nothing is touched.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
-use cluster_core::model::{Lsn, TimelineId};
+use cluster_core::model::TimelineId;
 use jiff::Timestamp;
 
-use crate::archive::{self, Archive};
-use crate::locate::locate;
+use crate::archive;
 use crate::manifest::{self, Listed, Manifest};
 use crate::tablespaces::{self, Homes, Places};
-use crate::{Error, Repository, chain, lineage, room};
-
-/// Up to where.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// Everything that was archived.
-    Latest,
-    /// Every commit until this moment, inclusive.
-    Time(Timestamp),
-    /// Every record until this position, inclusive.
-    Lsn(Lsn),
-    /// Until this transaction, inclusive.
-    Xid(u64),
-    /// Until the restore point of this name.
-    Name(String),
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Target::Latest => write!(out, "everything that was archived"),
-            Target::Time(at) => write!(out, "{at}"),
-            Target::Lsn(at) => write!(out, "{at}"),
-            Target::Xid(xid) => write!(out, "transaction {xid}"),
-            Target::Name(name) => write!(out, "restore point `{name}`"),
-        }
-    }
-}
+use crate::target::{self, Route, Target};
+use crate::{Error, Repository, chain, room};
 
 /// What is to be done; nothing was touched yet.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// From which backup.
-    pub backup: Manifest,
+    /// The backup, the timeline and the target.
+    pub route: Route,
     /// What it builds on, the full one first; and the program that makes one of them.
     pub builds_on: Vec<Manifest>,
     /// `pg_combinebackup`; none where it is not needed.
     pub combine: Option<PathBuf>,
-    /// Up to where.
-    pub target: Target,
-    /// Along which timeline: numbers that nobody used leave gaps, and PostgreSQL's own search for the
-    /// latest one ends at the first of them [hazards K8].
-    pub timeline: TimelineId,
     /// Where to.
     pub into: PathBuf,
     /// Where its tablespaces come to.
@@ -75,9 +42,10 @@ pub struct Wanted<'a> {
     pub backup: Option<&'a str>,
     /// Where to.
     pub into: &'a Path,
-    /// pg_waldump, to find out where a transaction or a restore point lies; without it the newest backup
-    /// is taken, and PostgreSQL says when it does not meet the target after it.
-    pub waldump: Option<&'a Path>,
+    /// Follow this timeline instead of the one that the target implies.
+    pub timeline: Option<TimelineId>,
+    /// The directory of `pg_combinebackup`.
+    pub bin_dir: Option<&'a Path>,
     /// Where its tablespaces come to.
     pub homes: Homes<'a>,
 }
@@ -87,74 +55,59 @@ pub struct Wanted<'a> {
 /// # Errors
 /// [`Error::Refused`] with what would do.
 pub async fn plan(repository: &Repository, asked: Wanted<'_>) -> Result<Plan, Error> {
-    let refused = |why: String| Err(Error::Refused(why));
-    let mut listed = chain::whole_ones(manifest::read_all(repository).await?);
-    let is_its = |backup: &Manifest| asked.database.is_none_or(|it| it == backup.database);
-    listed.backups.retain(is_its);
-    let backups = of_one_database(repository, &listed, asked.backup)?;
-    let archive = Archive::read(repository, backups[0].database).await?;
-    let backups = match asked.backup {
-        Some(_) => backups,
-        None => on_main_line(&archive, backups)?,
-    };
-    let mut place = None;
-    if let (Target::Xid(_) | Target::Name(_), Some(waldump)) = (&asked.target, asked.waldump) {
-        let found = locate(repository, &archive, &backups, &asked.target, waldump).await?;
-        let Some(found) = found else {
-            return refused(format!(
-                "{} is nowhere in the archive after backup {} ({})",
-                asked.target, backups[0].id, backups[0].end
-            ));
-        };
-        place = Some(found.at);
-    }
-    let is_usable = |backup: &&Manifest| is_before(backup, &asked.target, place);
-    let Some(chosen) = backups.iter().rev().find(is_usable) else {
-        let first = &backups[0];
-        let when = moment(first.ended_unix_ms);
-        return refused(match asked.backup {
-            Some(id) => format!(
-                "backup {id} was complete at {when} ({}), after the target",
-                first.end
-            ),
-            None => format!(
-                "no backup was complete before that: the first recoverable moment is {when} ({})",
-                first.end
-            ),
-        });
-    };
-    if let Target::Time(at) = &asked.target
-        && *at > Timestamp::now()
-    {
-        return refused(format!("{at} lies in the future"));
-    }
+    let (listed, route) = choose(repository, &asked).await?;
+    let chosen = &route.backup;
     if let Some(key) = &chosen.key {
         // Only to see that it can be.
         repository.open_key(chosen.database, key).await?;
     }
-    let (builds_on, combine, bytes) = parts(&listed, chosen, asked.waldump)?;
+    let (builds_on, combine, bytes) = parts(&listed, chosen, asked.bin_dir)?;
     require_empty(asked.into)?;
     let tablespaces = tablespaces::places(repository, chosen, asked.into, asked.homes).await?;
     let all = builds_on.iter().chain([chosen]);
     require_room(asked.into, bytes, all, &tablespaces)?;
     Ok(Plan {
         tablespaces,
-        timeline: lineage::newest(&archive.histories, chosen.timeline, chosen.end),
-        backup: chosen.clone(),
+        route,
         builds_on,
         combine,
-        target: asked.target,
         into: asked.into.to_owned(),
         bytes,
         passed_over: listed.damaged.iter().map(|it| archive::chain(it)).collect(),
     })
 }
 
+/// Chooses only the backup and the timeline.
+pub async fn route(repository: &Repository, asked: Wanted<'_>) -> Result<Route, Error> {
+    Ok(choose(repository, &asked).await?.1)
+}
+
+async fn choose(repository: &Repository, asked: &Wanted<'_>) -> Result<(Listed, Route), Error> {
+    let mut listed = chain::whole_ones(manifest::read_all(repository).await?);
+    let is_wanted = |backup: &Manifest| {
+        asked
+            .database
+            .is_none_or(|database| database == backup.database)
+    };
+    listed.backups.retain(is_wanted);
+    let backups = of_one_database(repository, &listed, asked.backup)?;
+    let is_named = asked.backup.is_some();
+    let route = target::choose(
+        repository,
+        backups,
+        is_named,
+        asked.target.clone(),
+        asked.timeline,
+    )
+    .await?;
+    Ok((listed, route))
+}
+
 /// What a backup builds on, the program that makes one of them, and how much room all of it takes.
 fn parts(
     listed: &Listed,
     chosen: &Manifest,
-    waldump: Option<&Path>,
+    bin_dir: Option<&Path>,
 ) -> Result<(Vec<Manifest>, Option<PathBuf>, u64), Error> {
     let needed = chain::of(&listed.backups, chosen)
         .map_err(|missing| Error::Refused(chain::broken(&chosen.id, missing)))?;
@@ -167,15 +120,14 @@ fn parts(
         // The parts, and what is made of them.
         false => Ok((
             builds_on,
-            Some(combine_program(chosen, waldump)?),
+            Some(combine_program(chosen, bin_dir)?),
             2 * bytes,
         )),
     }
 }
 
-/// It lies beside the one that searches WAL.
-fn combine_program(backup: &Manifest, waldump: Option<&Path>) -> Result<PathBuf, Error> {
-    let program = waldump.map(|it| it.with_file_name("pg_combinebackup"));
+fn combine_program(backup: &Manifest, bin_dir: Option<&Path>) -> Result<PathBuf, Error> {
+    let program = bin_dir.map(|it| it.join("pg_combinebackup"));
     program.filter(|it| it.exists()).ok_or_else(|| {
         Error::Refused(format!(
             "backup {} holds only what changed {}: --bin-dir must say where pg_combinebackup of PostgreSQL {} is",
@@ -217,22 +169,6 @@ fn of_one_database(
     }
 }
 
-/// Those from which recovery gets to the newest timeline. One that was taken of a line that was left later
-/// would bring back what the cluster has lost, and not what it has.
-fn on_main_line(archive: &Archive, backups: Vec<Manifest>) -> Result<Vec<Manifest>, Error> {
-    let main = archive.main_line(&backups);
-    let leads = |it: &&Manifest| lineage::reaches(&archive.histories, it.timeline, it.end, main);
-    let found: Vec<Manifest> = backups.iter().filter(leads).cloned().collect();
-    match found.is_empty() {
-        false => Ok(found),
-        true => Err(Error::Refused(format!(
-            "no backup leads to timeline {main}, the newest: name one (the newest is {}) to restore along \
-             an older line",
-            backups[backups.len() - 1].id
-        ))),
-    }
-}
-
 /// Each volume has room for what comes to it. `bytes`: for everything, what is combined there included.
 fn require_room<'a>(
     into: &Path,
@@ -257,16 +193,6 @@ fn require_room<'a>(
     match short.is_empty() {
         true => Ok(()),
         false => Err(Error::Refused(short.join("; "))),
-    }
-}
-
-/// A target by transaction or name whose place was not looked for: PostgreSQL says when it is not found.
-pub(crate) fn is_before(backup: &Manifest, target: &Target, place: Option<Lsn>) -> bool {
-    match target {
-        Target::Xid(_) | Target::Name(_) => place.is_none_or(|at| backup.end <= at),
-        Target::Latest => true,
-        Target::Time(at) => backup.ended_unix_ms <= at.as_millisecond(),
-        Target::Lsn(at) => backup.end <= *at,
     }
 }
 
@@ -295,7 +221,7 @@ pub fn moment(unix_ms: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cluster_core::model::{Epoch, TimelineId};
+    use cluster_core::model::{Epoch, Lsn, TimelineId};
 
     use crate::names::{self, WalName};
     use crate::{Extent, StoredFile, wal};
@@ -332,7 +258,8 @@ mod tests {
             database: None,
             backup,
             into,
-            waldump: None,
+            timeline: None,
+            bin_dir: None,
             homes: Homes::Inside,
         }
     }
@@ -362,10 +289,9 @@ mod tests {
             (at(1_700_001_000), "b"),
             (Target::Lsn(Lsn(1999)), "a"),
             (Target::Lsn(Lsn(2000)), "b"),
-            (Target::Name("x".to_owned()), "b"),
         ] {
             let found = plan(&repository, asked(target.clone(), None, &into)).await;
-            assert_eq!(found.expect("a plan").backup.id, chosen, "{target:?}");
+            assert_eq!(found.expect("a plan").route.backup.id, chosen, "{target:?}");
         }
     }
 
@@ -434,7 +360,7 @@ mod tests {
         let newest = async || {
             let into = place.path().join("new");
             let found = plan(&repository, asked(Target::Latest, None, &into)).await;
-            found.expect("a plan").timeline
+            found.expect("a plan").route.timeline
         };
         assert_eq!(newest().await, TimelineId(2));
         store(2, "1\t0/100\tno\n").await;
@@ -452,7 +378,7 @@ mod tests {
             "{why}"
         );
         let named = plan(&repository, asked(Target::Latest, Some("b"), &into)).await;
-        assert_eq!(named.expect("a plan").timeline, TimelineId(5));
+        assert_eq!(named.expect("a plan").route.timeline, TimelineId(5));
     }
 
     #[tokio::test]
@@ -469,7 +395,7 @@ mod tests {
         let found = plan(&repository, asked(Target::Latest, None, &into)).await;
         let found = found.expect("a plan");
         assert_eq!(
-            (found.backup.id.as_str(), found.timeline),
+            (found.route.backup.id.as_str(), found.route.timeline),
             ("a", TimelineId(3))
         );
     }
@@ -483,7 +409,7 @@ mod tests {
         let into = place.path().join("new");
         let found = plan(&repository, asked(Target::Latest, None, &into)).await;
         let found = found.expect("a plan");
-        assert_eq!(found.backup.id, "a");
+        assert_eq!(found.route.backup.id, "a");
         assert!(
             found.passed_over[0].contains("/b/"),
             "{:?}",

@@ -1,20 +1,14 @@
-//! A backup back into an empty directory, ready to be started by hand up to a point in time.
-//!
-//! What is restored never writes into the repository it came from: archiving is off, and it listens on a
-//! socket in its own directory only. A backup of a primary holds its `standby.signal`; here recovery is
-//! to end, so `recovery.signal` takes its place.
+//! Unpacks a backup into an empty directory.
 
-use std::fmt::Write as _;
 use std::io::{Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
 
-use jiff::Timestamp;
-
 use crate::flush::{self, Flush};
 use crate::manifest::{self, Manifest, StoredFile};
-pub use crate::plan::{Plan, Target, Wanted, moment, plan};
+pub use crate::plan::{Plan, Wanted, moment, plan, route};
 use crate::tablespaces::{self, Places};
+pub use crate::target::Target;
 use crate::{Error, Repository, combine, streams};
 
 /// In `pg_wal`: what `fetch --ahead` has brought and recovery has not asked for yet.
@@ -23,26 +17,33 @@ pub const AHEAD: &str = "clusterd-ahead";
 /// So much of a large file is written at once.
 const LARGE_WRITE: usize = 1 << 20;
 
-/// Unpacks the backup and writes how far recovery goes. `fetch` is the command line of recovery's
-/// fetches, without `%f` and `%p`.
+/// Unpacks the backup. The caller configures recovery.
 ///
 /// # Errors
 /// The store, damage, the files. The directory is left as far as it
 /// came.
-pub async fn perform(repository: &Repository, plan: &Plan, fetch: &str) -> Result<(), Error> {
+pub async fn perform(repository: &Repository, plan: &Plan) -> Result<(), Error> {
     make_private(&plan.into)?;
     crate::folders::remove_lost_and_found(&plan.into)?;
     tablespaces::make(&plan.tablespaces)?;
     match &plan.combine {
         None => match repository.stanza() {
             Some(stanza) => {
-                let label = &plan.backup.id;
+                let label = &plan.route.backup.id;
                 stanza.restore(label, &plan.into, &plan.tablespaces).await?;
             }
-            None => unpack_all(repository, &plan.backup, &plan.into, &plan.tablespaces).await?,
+            None => {
+                unpack_all(
+                    repository,
+                    &plan.route.backup,
+                    &plan.into,
+                    &plan.tablespaces,
+                )
+                .await?
+            }
         },
         Some(program) => {
-            let parts = plan.builds_on.iter().chain([&plan.backup]);
+            let parts = plan.builds_on.iter().chain([&plan.route.backup]);
             for (number, backup) in parts.enumerate() {
                 let into = combine::part(&plan.into, number);
                 make_private(&into)?;
@@ -54,28 +55,7 @@ pub async fn perform(repository: &Repository, plan: &Plan, fetch: &str) -> Resul
             combine_parts(program.clone(), plan).await?;
         }
     }
-    tablespaces::link(&plan.tablespaces, &plan.into)?;
-    let write = |name: &str, text: &str| {
-        let path = plan.into.join(name);
-        std::fs::write(&path, text).map_err(|source| Error::File {
-            verb: "write",
-            path,
-            source,
-        })
-    };
-    let signal = plan.into.join("standby.signal");
-    if let Err(source) = std::fs::remove_file(&signal)
-        && source.kind() != std::io::ErrorKind::NotFound
-    {
-        return Err(Error::File {
-            verb: "remove",
-            path: signal,
-            source,
-        });
-    }
-    write("recovery.signal", "")?;
-    // The last file that PostgreSQL reads; what was set by ALTER SYSTEM is of the old cluster.
-    write("postgresql.auto.conf", &settings(plan, fetch))
+    tablespaces::link(&plan.tablespaces, &plan.into)
 }
 
 async fn combine_parts(program: PathBuf, plan: &Plan) -> Result<(), Error> {
@@ -218,52 +198,4 @@ pub(crate) fn make_private(path: &Path) -> Result<(), Error> {
         path: path.to_owned(),
         source,
     })
-}
-
-/// Recovery up to the target, and nothing that reaches out of the directory.
-fn settings(plan: &Plan, fetch: &str) -> String {
-    let mut text = format!(
-        "# Written by a restore of backup {}; this server is a copy for itself.\n",
-        plan.backup.id
-    );
-    let mut line = |name: &str, value: &str| {
-        let value = value.replace('\\', "\\\\").replace('\'', "''");
-        let _ = writeln!(text, "{name} = '{value}'");
-    };
-    line("restore_command", &format!("{fetch} %f \"%p\""));
-    line("recovery_end_command", &format!("rm -rf pg_wal/{AHEAD}"));
-    line("recovery_target_timeline", &plan.timeline.0.to_string());
-    match &plan.target {
-        Target::Latest => {}
-        Target::Time(at) => line("recovery_target_time", &postgres_time(*at)),
-        Target::Lsn(at) => line("recovery_target_lsn", &at.to_string()),
-        Target::Xid(xid) => line("recovery_target_xid", &xid.to_string()),
-        Target::Name(name) => line("recovery_target_name", name),
-    }
-    if plan.target != Target::Latest {
-        line("recovery_target_action", "pause");
-    }
-    line("archive_mode", "off");
-    line("archive_command", "");
-    line("primary_conninfo", "");
-    line("primary_slot_name", "");
-    line("synchronous_standby_names", "");
-    line("listen_addresses", "");
-    // The outcome of recovery is read from stderr, whatever the backup's postgresql.conf says.
-    line("logging_collector", "off");
-    line("log_destination", "stderr");
-    line("log_min_messages", "warning");
-    line("lc_messages", "C");
-    // It may be started so that it can write below its own directory only.
-    line("dynamic_shared_memory_type", "mmap");
-    // Of the socket's name; whatever the cluster's was.
-    line("port", "5432");
-    line("unix_socket_directories", &plan.into.display().to_string());
-    text
-}
-
-/// As PostgreSQL reads a moment, whatever its own time zone is.
-fn postgres_time(at: Timestamp) -> String {
-    let text = at.to_string();
-    text.replace('T', " ").replace('Z', "+00")
 }

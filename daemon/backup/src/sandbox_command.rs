@@ -7,15 +7,13 @@ use cluster_backup::rebuilt::{Said, Standing};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-use crate::rebuild::{self, Server, say};
+use crate::rebuild::{self, say};
+use crate::recovery::{self, AtTarget};
 use crate::verify_command::orphaned;
 use crate::who;
 
 /// How often it is looked whether somebody has stopped the server.
 const LOOK: Duration = Duration::from_secs(1);
-
-/// Longer paths are refused by PostgreSQL: its socket lies in the copy.
-const SOCKET_FOLDER: usize = 90;
 
 #[derive(clap::Args)]
 pub struct Flags {
@@ -30,46 +28,51 @@ pub struct Flags {
 pub async fn run(flags: &Flags) -> Result<()> {
     let into = &flags.copy.into;
     ensure!(
-        into.as_os_str().len() <= SOCKET_FOLDER,
-        "{} is too long for a socket",
-        into.display()
-    );
-    ensure!(
         flags.copy.member.replaces.is_none(),
         "a copy for itself takes nobody's place (without --replaces)"
     );
     // It is removed at the end.
     ensure!(!into.exists(), "{} is there already", into.display());
-    let server = Server {
-        bin_dir: &flags.copy.bin_dir,
-        data: into,
-        sockets: into,
-        is_beside_tablespaces: false,
-    };
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let ended = tokio::select! {
-        ended = stand(flags, &server) => ended,
+        ended = stand(flags) => ended,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
         () = orphaned(true) => Ok(()),
     };
-    let stopped = server.stop("immediate").await;
+    let stopped = recovery::stop(&flags.copy.bin_dir, into, "immediate").await;
     let removed = std::fs::remove_dir_all(into);
     ended.and(stopped)?;
     removed.with_context(|| format!("remove {}", into.display()))
 }
 
-async fn stand(flags: &Flags, server: &Server<'_>) -> Result<()> {
-    let (backup, at) = rebuild::stand(&flags.copy, server).await?;
+async fn stand(flags: &Flags) -> Result<()> {
+    let copy = &flags.copy;
+    let repository = copy.repository.open(&copy.unlock)?;
+    let target = crate::target(&copy.target)?;
+    let begun = rebuild::unpack(copy, &repository, &target, &copy.into).await?;
+    let mut recovery =
+        begun
+            .prepared
+            .recovery(&copy.into, &copy.repository, &copy.unlock, AtTarget::Pause)?;
+    // It takes effect if PostgreSQL promotes because hot standby cannot start at the target.
+    recovery
+        .parameters
+        .push(("default_transaction_read_only".to_owned(), "on".to_owned()));
+    let outcome = recovery.run(&copy.bin_dir, &mut |_| {}).await;
+    begun.release(&repository).await;
+    outcome?;
+    recovery.disconnect(&copy.bin_dir).await?;
+    recovery.run(&copy.bin_dir, &mut |_| {}).await?;
     say(&Said::Stands(Standing {
         folder: flags.copy.into.display().to_string(),
-        backup,
-        at: at.replayed,
-        newest_commit_unix_ms: at.newest_commit_unix_ms,
+        backup: begun.backup,
+        at: recovery.stop.end,
+        newest_commit_unix_ms: recovery.stop.newest_commit_unix_ms,
     }))?;
     let until = Instant::now() + flags.keep_for;
-    while Instant::now() < until && server.data.join("postmaster.pid").exists() {
+    while Instant::now() < until && copy.into.join("postmaster.pid").exists() {
         tokio::time::sleep(LOOK.min(until - Instant::now())).await;
     }
     Ok(())

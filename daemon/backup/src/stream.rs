@@ -206,6 +206,20 @@ pub async fn list(repository: &Repository, database: u64) -> Result<Vec<String>,
     repository.list(&names::stream(database)).await
 }
 
+/// The segment size according to a streamed piece, for an archive without a complete segment.
+pub(crate) async fn segment_size(
+    repository: &Repository,
+    database: u64,
+) -> Result<Option<SegmentSize>, Error> {
+    let objects = list(repository, database).await?;
+    let mut pieces = objects.iter().filter_map(|object| Piece::parse(object));
+    let Some(first) = pieces.rfind(|piece| piece.from == 0) else {
+        return Ok(None);
+    };
+    let header = archive::read_header(repository, &first.object).await?;
+    Ok(header.and_then(|header| SegmentSize::new(header.bytes.into())))
+}
+
 /// The segment that a piece is of.
 pub fn segment_of(object: &str) -> Option<WalName> {
     WalName::parse(object.rsplit('/').nth(1)?).ok()

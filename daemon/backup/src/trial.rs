@@ -4,36 +4,43 @@
 //! and leaves nothing that still writes.
 
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use cluster_backup::Manifest;
-use cluster_backup::restore::Target;
-use cluster_backup::tablespaces::{self, TABLESPACES};
+use anyhow::{Context, Result, ensure};
+use cluster_backup::restore::{self, Target, Wanted};
+use cluster_backup::tablespaces::{self, Homes, TABLESPACES};
+use cluster_backup::target::Route;
 use cluster_backup::verify::report::{Findings, Level, Measured, millis};
+use cluster_backup::{Manifest, Repository};
+use cluster_core::model::TimelineId;
 use tokio::process::Command;
 use tokio::time::Instant;
 
 use crate::counts::{self, Counted};
-use crate::{Place, Unlock, confined, sandbox, who};
+use crate::recovery::{self, AtTarget, Prepared, Recovery};
+use crate::tool::{lines, output};
+use crate::{Place, Unlock};
 
-/// How often the server is asked.
-const LOOK: Duration = Duration::from_millis(100);
+/// The superuser that is created in the copy, and the one database that users cannot have changed.
+const ROLE: &str = "clusterd_verify";
+const DATABASE: &str = "template0";
 
-/// A server that runs is asked so often before it is said not to answer.
-const UNANSWERED: u32 = 300;
-
-/// Longer paths are refused by PostgreSQL: its socket lies in the copy.
-const SOCKET_FOLDER: usize = 90;
-
-/// So many lines of a program are repeated.
-const LINES: usize = 20;
+/// Keeps background work and users' event triggers from running in the copy.
+const PARAMETERS: [(&str, &str); 3] = [
+    ("autovacuum", "off"),
+    ("session_replication_role", "replica"),
+    ("search_path", "pg_catalog"),
+];
 
 /// What is tried.
 pub struct Trial<'a> {
     /// The repository, as it was given.
     pub place: &'a Place,
+    pub repository: &'a Repository,
+    /// From `--timeline`.
+    pub timeline: Option<TimelineId>,
+    /// From `--parameter`.
+    pub parameters: &'a [(String, String)],
     /// What opens it.
     pub unlock: &'a Unlock,
     /// From which backup.
@@ -58,44 +65,66 @@ impl Trial<'_> {
         findings: &mut Findings,
         compared: &mut Option<Findings>,
     ) -> Result<()> {
-        sandbox::require(self.bin_dir, self.backup.major)?;
-        ensure!(
-            self.copy.as_os_str().len() <= SOCKET_FOLDER,
-            "{} is too long for a socket: choose another --scratch",
-            self.copy.display()
-        );
+        recovery::require_startable(self.bin_dir, self.backup.major, &self.copy).await?;
         let began = Instant::now();
-        self.restore().await?;
-        if self.counted.is_some() {
-            self.stop_before_target()?;
-        }
-        let mut rto = began.elapsed();
+        let route = self.route().await?;
+        let limit = match self.counted {
+            Some(counted) => counted.at,
+            None => route.limit(self.repository, false).await?,
+        };
+        self.unpack(&route).await?;
+        let stop = route.stop(self.repository, limit, &self.copy).await?;
+        let unpacking = began.elapsed();
         findings
             .checked
-            .push(format!("restored in {} ms", millis(rto)));
-        // Before the server changes anything.
+            .push(format!("restored in {} ms", millis(unpacking)));
+        // Before anything is changed.
         self.verify_files(findings).await?;
         let began = Instant::now();
-        self.start().await?;
-        let first = self
-            .ask("SELECT coalesce(pg_last_wal_replay_lsn(), pg_current_wal_lsn())")
-            .await?;
-        rto += began.elapsed();
-        measured.rto_ms = Some(millis(rto));
-        *postgres = Some(self.ask("SHOW server_version").await?);
+        let prepared = Prepared::new(&self.copy, &route, stop)?;
+        let mut recovery =
+            prepared.recovery(&self.copy, self.place, self.unlock, AtTarget::Promote)?;
+        recovery.parameters = self.parameters.to_vec();
+        recovery
+            .parameters
+            .extend(PARAMETERS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        recovery.run(self.bin_dir, &mut |_| {}).await?;
+        measured.rto_ms = Some(millis(unpacking + began.elapsed()));
         findings.checked.push(format!(
-            "started and at the target in {} ms, at {first}",
-            millis(began.elapsed())
+            "started and at the target in {} ms, at {}",
+            millis(began.elapsed()),
+            stop.end
         ));
-        self.measure_age(began_unix_ms, measured).await?;
-        self.require_target(&first, measured, findings)?;
+        measured.newest_commit_unix_ms = stop.newest_commit_unix_ms;
+        let newest = stop
+            .newest_commit_unix_ms
+            .filter(|_| *self.target == Target::Latest);
+        measured.rpo_ms = newest.map(|commit| u64::try_from(began_unix_ms - commit).unwrap_or(0));
+        self.open(&mut recovery).await?;
+        *postgres = Some(self.ask("SHOW server_version").await?);
         if let Some(counted) = self.counted {
             *compared = Some(self.compare(counted).await);
         }
         self.check_tables(findings).await
     }
 
-    async fn restore(&self) -> Result<()> {
+    async fn route(&self) -> Result<Route> {
+        let wanted = Wanted {
+            // A running standby is on the newest timeline.
+            target: self
+                .counted
+                .map_or_else(|| self.target.clone(), |_| Target::Latest),
+            database: Some(self.backup.database),
+            backup: Some(&self.backup.id),
+            into: &self.copy,
+            timeline: self.timeline,
+            bin_dir: None,
+            homes: Homes::Inside,
+        };
+        Ok(restore::route(self.repository, wanted).await?)
+    }
+
+    async fn unpack(&self, route: &Route) -> Result<()> {
         let program = std::env::current_exe().context("find this program")?;
         let mut command = Command::new(program);
         command.arg("restore");
@@ -105,13 +134,7 @@ impl Trial<'_> {
         if !self.backup.builds_on().is_empty() {
             command.arg("--bin-dir").arg(self.bin_dir);
         }
-        command.args(match self.target {
-            Target::Latest => vec!["--latest".to_owned()],
-            Target::Time(at) => vec!["--to".to_owned(), at.to_string()],
-            Target::Lsn(at) => vec!["--lsn".to_owned(), at.to_string()],
-            Target::Xid(xid) => vec!["--xid".to_owned(), xid.to_string()],
-            Target::Name(name) => vec!["--name".to_owned(), name.clone()],
-        });
+        command.args(["--unpack-only", "--timeline", &route.timeline.0.to_string()]);
         let said = output(&mut command).await?;
         ensure!(
             said.status.success(),
@@ -155,81 +178,45 @@ impl Trial<'_> {
         Ok(())
     }
 
-    async fn start(&self) -> Result<()> {
-        let log = self.copy.join("restore.log");
-        let program = self.bin_dir.join("pg_ctl");
-        let mut command = Command::from(confined::command(&program, &[&self.copy], false)?);
-        command.arg("-D").arg(&self.copy);
-        command.args(["-w", "-t", "86400", "-l"]).arg(&log);
-        let started = output(command.arg("start")).await?;
-        ensure!(started.status.success(), "{}", sandbox::why_it_ended(&log));
-        let is_there = "SELECT NOT pg_is_in_recovery() OR pg_is_wal_replay_paused()";
-        let mut unanswered = 0;
-        loop {
-            // Between two states it may not answer.
-            match self.ask(is_there).await {
-                Ok(is_there) if is_there == "t" => return Ok(()),
-                Ok(_) => unanswered = 0,
-                Err(_) if unanswered < UNANSWERED => unanswered += 1,
-                Err(error) => return Err(error.context("the copy runs and does not answer")),
-            }
-            let is_running = output(self.pg_ctl().arg("status")).await?;
-            ensure!(
-                is_running.status.success(),
-                "{}",
-                sandbox::why_it_ended(&log)
-            );
-            tokio::time::sleep(LOOK).await;
-        }
+    /// Restarts the copy without network access, with a superuser of ours and without users' defaults.
+    async fn open(&self, recovery: &mut Recovery) -> Result<()> {
+        recovery.disconnect(self.bin_dir).await?;
+        let script = self.copy.join("clusterd-verify.sql");
+        let statements = format!(
+            "DELETE FROM pg_db_role_setting\nCREATE ROLE {ROLE} SUPERUSER LOGIN\n\
+             ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true\n"
+        );
+        std::fs::write(&script, statements)?;
+        let mut command = recovery.postgres(self.bin_dir, Some("--single"))?;
+        command.args(["-c", "exit_on_error=on", DATABASE]);
+        let result = command
+            .stdin(std::fs::File::open(script)?)
+            .kill_on_drop(true)
+            .output()
+            .await?;
+        ensure!(
+            result.status.success(),
+            "{}",
+            lines("postgres --single", &result).join("; ")
+        );
+        recovery.run(self.bin_dir, &mut |_| {}).await?;
+        counts::roll_back_prepared(&self.login()).await
     }
 
-    async fn measure_age(&self, began_unix_ms: i64, measured: &mut Measured) -> Result<()> {
-        let newest =
-            "SELECT floor(extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::bigint";
-        // Empty when no commit was replayed after the backup.
-        measured.newest_commit_unix_ms = self.ask(newest).await?.parse().ok();
-        if *self.target == Target::Latest {
-            measured.rpo_ms = measured
-                .newest_commit_unix_ms
-                .map(|commit| u64::try_from(began_unix_ms - commit).unwrap_or(0));
-        }
-        Ok(())
-    }
-
-    /// That recovery stopped is not that it stopped there.
-    fn require_target(&self, at: &str, measured: &Measured, findings: &mut Findings) -> Result<()> {
-        match self.target {
-            Target::Lsn(wanted) if at.parse::<cluster_core::model::Lsn>()? < *wanted => findings
-                .problems
-                .push(format!("recovery stopped at {at}, before {wanted}")),
-            Target::Time(wanted)
-                if measured
-                    .newest_commit_unix_ms
-                    .is_some_and(|commit| commit > wanted.as_millisecond()) =>
-            {
-                findings
-                    .problems
-                    .push(format!("the copy holds a commit later than {wanted}"));
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// The record at the target was not replayed when the standby was counted.
-    fn stop_before_target(&self) -> Result<()> {
-        let path = self.copy.join("postgresql.auto.conf");
-        let mut text = std::fs::read_to_string(&path).context("read the copy's settings")?;
-        text.push_str("recovery_target_inclusive = 'off'\n");
-        std::fs::write(path, text).context("write the copy's settings")
+    fn login(&self) -> tokio_postgres::Config {
+        let mut config = tokio_postgres::Config::new();
+        config
+            .host_path(&self.copy)
+            .port(5432)
+            .user(ROLE)
+            .dbname(DATABASE);
+        config
     }
 
     async fn compare(&self, counted: &Counted) -> Findings {
         let began = Instant::now();
         let mut findings = Findings::new(Level::Replay);
-        let (copy, user) = (self.copy.display(), who::user());
-        let place = format!("host='{copy}' port=5432 dbname=postgres user='{user}'");
-        match counts::of_copy(&place).await {
+        match counts::of_copy(&self.login(), counted.at).await {
             Ok(copy) => findings.problems.extend(counted.differences(&copy)),
             Err(error) => findings.problems.push(format!("count the copy: {error:#}")),
         }
@@ -241,7 +228,6 @@ impl Trial<'_> {
         findings.end(began.elapsed())
     }
 
-    /// `pg_amcheck` needs its extension, so the copy must take writes: it leaves recovery, for itself.
     async fn check_tables(&self, findings: &mut Findings) -> Result<()> {
         let program = self.bin_dir.join("pg_amcheck");
         if !program.exists() {
@@ -259,19 +245,17 @@ impl Trial<'_> {
             );
             return Ok(());
         }
-        if self.ask("SELECT pg_is_in_recovery()").await? == "t" {
-            let mut command = self.pg_ctl();
-            let promoted = output(command.args(["-w", "-t", "86400", "promote"])).await?;
-            ensure!(
-                promoted.status.success(),
-                "{}",
-                lines("pg_ctl promote", &promoted).join("; ")
-            );
-        }
         let began = Instant::now();
         let mut command = Command::new(&program);
         command.args(["--all", "--install-missing", "--heapallindexed", "-w"]);
-        command.args(["-p", "5432", "-h"]).arg(&self.copy);
+        command.args(["--maintenance-db", DATABASE, "--exclude-database", DATABASE]);
+        command
+            .args(["-U", ROLE, "-p", "5432", "-h"])
+            .arg(&self.copy);
+        // These could direct it to another server, or change its sessions.
+        for variable in ["PGHOSTADDR", "PGSERVICE", "PGOPTIONS"] {
+            command.env_remove(variable);
+        }
         let said = output(&mut command).await?;
         match said.status.success() {
             true => findings.checked.push(format!(
@@ -284,72 +268,22 @@ impl Trial<'_> {
     }
 
     async fn ask(&self, sql: &str) -> Result<String> {
-        let mut command = Command::new(self.bin_dir.join("psql"));
-        command.args(["-X", "-A", "-t", "-w", "-c", sql]);
-        command.arg(format!(
-            "host={} port=5432 dbname=postgres",
-            self.copy.display()
-        ));
-        let said = output(&mut command).await?;
-        if !said.status.success() {
-            bail!("{}", lines("psql", &said).join("; "));
-        }
-        Ok(String::from_utf8_lossy(&said.stdout).trim().to_owned())
-    }
-
-    fn pg_ctl(&self) -> Command {
-        let mut command = Command::new(self.bin_dir.join("pg_ctl"));
-        command.arg("-D").arg(&self.copy);
-        command
-    }
-
-    /// Stops the server and removes the copy, however far it came.
-    pub async fn clear(&self) -> Result<()> {
-        /// What was killed may write for a moment longer.
-        const TRIES: u32 = 50;
-        if self.copy.join("postmaster.pid").exists() {
-            let mut command = self.pg_ctl();
-            let _ = output(command.args(["-w", "-m", "immediate", "stop"])).await;
-        }
-        let mut last = Ok(());
-        for _ in 0..TRIES {
-            last = match std::fs::remove_dir_all(&self.copy) {
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-                other => other,
-            };
-            tokio::time::sleep(LOOK).await;
-        }
-        last.with_context(|| format!("remove the copy in {}", self.copy.display()))
+        counts::one(&counts::connect(&self.login(), None).await?, sql).await
     }
 }
 
-/// Runs a program to its end; given up, it is killed.
-pub async fn output(command: &mut Command) -> Result<Output> {
-    let program = command.as_std().get_program().to_owned();
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = command.output().await;
-    output.with_context(|| format!("run {}", program.display()))
-}
-
-/// What a program said, one problem a line.
-pub fn lines(program: &str, said: &Output) -> Vec<String> {
-    let text = [&said.stdout[..], &said.stderr[..]].concat();
-    let text = String::from_utf8_lossy(&text).into_owned();
-    let all: Vec<&str> = text
-        .lines()
-        .map(str::trim)
-        .filter(|it| !it.is_empty())
-        .collect();
-    let mut found: Vec<String> = all
-        .iter()
-        .take(LINES)
-        .map(|line| format!("{program}: {line}"))
-        .collect();
-    if all.len() > LINES {
-        found.push(format!("{program}: and {} lines more", all.len() - LINES));
+/// Stops the server of a copy and removes the copy.
+pub async fn clear(bin_dir: &Path, copy: &Path) -> Result<()> {
+    /// A killed process may write for a moment longer.
+    const TRIES: u32 = 50;
+    recovery::stop(bin_dir, copy, "immediate").await?;
+    let mut last = Ok(());
+    for _ in 0..TRIES {
+        last = match std::fs::remove_dir_all(copy) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+            other => other,
+        };
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    if found.is_empty() {
-        found.push(format!("{program}: ended with {}", said.status));
-    }
-    found
+    last.with_context(|| format!("remove the copy in {}", copy.display()))
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use cluster_backup::holds::{self, Lease, now_unix_ms};
-use cluster_backup::restore::Target;
+use cluster_backup::restore::{self, Target};
+use cluster_backup::tablespaces::Homes;
 use cluster_backup::verify::report::FORMAT;
 use cluster_backup::verify::{self, Findings, Level, Measured, Report, Verdict};
 use cluster_backup::{Manifest, Repository};
@@ -16,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::counts::{self, Counted};
-use crate::trial::Trial;
+use crate::trial::{self, Trial};
 use crate::{Place, TargetFlags, Unlock, who};
 
 /// How long a lease counts after the time limit: the copy is removed within it.
@@ -62,6 +63,9 @@ pub struct Flags {
     /// Where PostgreSQL's programs are.
     #[arg(long)]
     bin_dir: Option<PathBuf>,
+    /// Set a server parameter in the copy, such as shared_preload_libraries. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = crate::recovery::config::parameter)]
+    parameter: Vec<(String, String)>,
     /// Give up after this time ("90s", "30m", "6h").
     #[arg(long, default_value = "6h", value_parser = who::duration)]
     timeout: Duration,
@@ -92,6 +96,20 @@ enum Depth {
     Start,
     /// Every table, compared with a running standby at the same position (--against).
     Replay,
+}
+
+impl Flags {
+    fn restore_of(&self, target: &Target) -> restore::Wanted<'_> {
+        restore::Wanted {
+            target: target.clone(),
+            database: self.database,
+            backup: self.backup.as_deref(),
+            into: Path::new(""),
+            timeline: self.target.timeline,
+            bin_dir: None,
+            homes: Homes::Inside,
+        }
+    }
 }
 
 /// Verifies and prints the report.
@@ -132,13 +150,19 @@ pub async fn verify(flags: &Flags) -> Result<ExitCode> {
         problems: Vec::new(),
         levels: Vec::new(),
     };
-    let (chosen, problems) = verify::choose(
+    let (newest, problems) = verify::choose(
         &repository,
         flags.database,
         flags.backup.as_deref(),
         &target,
     )
     .await?;
+    // If a restore would be refused, the levels report the reason.
+    let route = restore::route(&repository, flags.restore_of(&target)).await;
+    let chosen = newest.map(|newest| match route {
+        Ok(route) if target != Target::Latest => route.backup,
+        _ => newest,
+    });
     report.problems = problems;
     let mut is_out_of_time = false;
     if let Some(backup) = chosen {
@@ -225,11 +249,14 @@ async fn bounded(
             std::fs::create_dir_all(scratch)
                 .with_context(|| format!("make {}", scratch.display()))?;
             if flags.clear_scratch {
-                clear_scratch(flags, scratch, backup, target).await?;
+                clear_scratch(flags, scratch).await?;
             }
             require_room(scratch, backup)?;
             Some(Trial {
                 place: &flags.repository,
+                repository,
+                timeline: flags.target.timeline,
+                parameters: &flags.parameter,
                 unlock: &flags.unlock,
                 backup,
                 target,
@@ -265,7 +292,7 @@ async fn bounded(
         report.problems.push(format!("{why}, in level {where_}"));
     }
     if let Some(trial) = &trial
-        && let Err(error) = trial.clear().await
+        && let Err(error) = trial::clear(trial.bin_dir, &trial.copy).await
     {
         report.problems.push(format!("{error:#}"));
     }
@@ -287,12 +314,7 @@ pub async fn orphaned(is_asked: bool) {
 }
 
 /// Stops and removes what is left of verifications that were killed.
-async fn clear_scratch(
-    flags: &Flags,
-    scratch: &Path,
-    backup: &Manifest,
-    target: &Target,
-) -> Result<()> {
+async fn clear_scratch(flags: &Flags, scratch: &Path) -> Result<()> {
     let bin_dir = flags.bin_dir.as_deref();
     let bin_dir = bin_dir.context("--bin-dir is needed to stop a PostgreSQL")?;
     for entry in
@@ -303,16 +325,7 @@ async fn clear_scratch(
         if !name.starts_with("verify-") {
             continue;
         }
-        let left = Trial {
-            place: &flags.repository,
-            unlock: &flags.unlock,
-            backup,
-            target,
-            bin_dir,
-            copy: copy.clone(),
-            counted: None,
-        };
-        left.clear().await?;
+        trial::clear(bin_dir, &copy).await?;
     }
     Ok(())
 }

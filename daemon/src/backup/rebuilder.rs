@@ -429,6 +429,8 @@ async fn copy_newest(
     let newest = RestoreTarget::Latest;
     let mut command = programs.restoring("rebuild", database, &newest, &into.folder);
     command.args(&into.arguments).args(["--purpose", purpose]);
+    // A standby streams the rest from its primary.
+    command.arg("--stop-at-gap");
     let spawned = command.spawn();
     let mut child = spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
     tracing::info!("makes a standby of the newest backup and the archive");

@@ -57,6 +57,9 @@ pub struct BootstrapRestoreTable {
     /// Until the restore point of this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// If WAL is missing before the target, stop there and give up the commits after the gap.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stop_at_gap: bool,
 }
 
 impl Default for BootstrapTable {

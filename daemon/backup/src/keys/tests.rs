@@ -106,11 +106,12 @@ impl Room {
             database: None,
             backup: None,
             into: &into,
-            waldump: None,
+            timeline: None,
+            bin_dir: None,
             homes: crate::tablespaces::Homes::Inside,
         };
         let plan = restore::plan(repository, asked).await?;
-        restore::perform(repository, &plan, "fetch").await?;
+        restore::perform(repository, &plan).await?;
         Ok(into)
     }
 

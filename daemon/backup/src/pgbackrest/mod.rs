@@ -86,7 +86,6 @@ impl Stanza {
         command.env("PGBACKREST_LOG_LEVEL_FILE", "off");
         command.env("PGBACKREST_LOG_LEVEL_CONSOLE", "off");
         command.env("PGBACKREST_LOG_LEVEL_STDERR", "error");
-        // What others compressed otherwise can be restored, but not searched.
         command.env("PGBACKREST_COMPRESS_TYPE", "zst");
         command
     }

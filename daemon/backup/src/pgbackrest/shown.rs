@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -176,15 +177,20 @@ impl Shown {
         get.args(["repo-get", place]);
         let content = require(run(get).await?)?;
         let file = place.rsplit('/').next().unwrap_or(place);
-        match file.rsplit_once('.') {
-            Some((_, "zst")) => Ok(content.into()),
-            Some((_, "gz" | "bz2" | "lz4")) => Err(crate::Error::Refused(format!(
-                "{place} can be restored, but not searched: only compress-type=zst can"
-            ))),
-            _ => compress(&content)
-                .map(Bytes::from)
-                .map_err(crate::streams::broken("read", place)),
-        }
+        let mut decoder: Box<dyn Read> = match file.rsplit_once('.') {
+            Some((_, "zst")) => return Ok(content.into()),
+            Some((_, "gz")) => Box::new(flate2::read::GzDecoder::new(&content[..])),
+            Some((_, "bz2")) => Box::new(bzip2::read::BzDecoder::new(&content[..])),
+            Some((_, "lz4")) => Box::new(lz4_flex::frame::FrameDecoder::new(&content[..])),
+            _ => Box::new(&content[..]),
+        };
+        let mut plain = Vec::new();
+        let packed = decoder
+            .read_to_end(&mut plain)
+            .and_then(|_| compress(&plain));
+        packed
+            .map(Bytes::from)
+            .map_err(crate::streams::broken("read", place))
     }
 }
 

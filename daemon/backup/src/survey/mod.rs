@@ -9,15 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_core::model::{CataloguedBackup, Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
-use crate::archive::Archive;
+use crate::archive::{Archive, IN_FLIGHT};
 use crate::audit::{self, Question};
 use crate::lineage::{self, SegmentSize};
 use crate::manifest::{self, Manifest};
 use crate::names::{self, WalName};
 use crate::{Error, Repository, chain, holds};
 
-/// So many segments are sent at once, with the one that the server asks for: what lies further back is there.
-const IN_FLIGHT: u64 = 9;
 /// So many names of missing segments are told.
 const NAMED: usize = 10;
 /// So many segments that a listing did not show are asked for by name, as recovery would. One that a listing forgot is
@@ -99,6 +97,20 @@ pub async fn look(
             size: archive.segment_size(repository).await?,
             archive,
         };
+        // Without the server's progress, only time tells a gap from an upload that is still running.
+        let newest = held
+            .archive
+            .objects
+            .keys()
+            .rfind(|name| name.is_segment())
+            .cloned();
+        if archived.is_none() {
+            let (_, missing) = judge(&held, newest.as_ref());
+            held.archive
+                .await_uploads(repository, database, &missing)
+                .await?;
+        }
+        let archived = archived.or(newest.as_ref());
         let (mut found, missing) = judge(&held, archived);
         let was_there = ask_again(repository, database, &missing, &mut held.archive).await?;
         if was_there {

@@ -12,7 +12,6 @@ pub use report::{Findings, Level, Measured, Outcome, Report, Verdict};
 
 use crate::archive::chain;
 use crate::manifest::{self, Manifest};
-use crate::plan::is_before;
 use crate::restore::Target;
 use crate::{Error, Repository, names};
 
@@ -70,7 +69,7 @@ pub async fn choose(
     let chosen = found
         .into_iter()
         .rev()
-        .find(|backup| is_before(backup, target, None));
+        .find(|backup| target.may_follow(backup));
     if chosen.is_none() && problems.is_empty() {
         problems.push(match (wanted, any) {
             (_, true) => "no backup was complete before the target".to_owned(),

@@ -215,11 +215,12 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
         database: None,
         backup: None,
         into: &into,
-        waldump: None,
+        timeline: None,
+        bin_dir: None,
         homes: cluster_backup::tablespaces::Homes::Inside,
     };
     let plan = restore::plan(&restorer, asked).await;
-    let performed = restore::perform(&restorer, &plan.expect("a plan"), "fetch").await;
+    let performed = restore::perform(&restorer, &plan.expect("a plan")).await;
     performed.expect("restored");
     assert!(std::fs::read(into.join("large")).expect("read") == noise(9 << 20));
     the_program_reads_it(&room);

@@ -135,6 +135,7 @@ impl Check<'_> {
         for (flag, value) in more.into_iter().chain(targets) {
             command.extend(value.into_iter().flat_map(|value| [flag.to_owned(), value]));
         }
+        command.extend(table.stop_at_gap.then(|| "--stop-at-gap".to_owned()));
         command
     }
 }

@@ -1,0 +1,187 @@
+//! `clusterd-backup restore`: a standalone copy, without any daemon.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use cluster_backup::restore::{self, Plan, Target, Wanted, moment};
+use cluster_backup::tablespaces::Homes;
+use cluster_backup::{Error, Repository, holds};
+
+use crate::recovery::{self, AtTarget, Prepared, Recovery};
+use crate::{Place, TargetFlags, Unlock, who};
+
+#[derive(Args)]
+pub struct Flags {
+    #[command(flatten)]
+    repository: Place,
+    #[command(flatten)]
+    unlock: Unlock,
+    /// An empty or new directory, absolute; it becomes the data directory.
+    #[arg(long)]
+    into: PathBuf,
+    #[command(flatten)]
+    target: TargetFlags,
+    /// From this backup; without it the newest that was complete before the target.
+    #[arg(long)]
+    backup: Option<String>,
+    /// If WAL is missing before the target, stop there and give up the commits after the gap.
+    #[arg(long)]
+    stop_at_gap: bool,
+    /// Set a server parameter in the copy, such as shared_preload_libraries. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = recovery::config::parameter)]
+    parameter: Vec<(String, String)>,
+    /// Only unpack the backup; the caller configures recovery.
+    #[arg(long, hide = true)]
+    unpack_only: bool,
+    /// Print what would be done; touch nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Take no lease: whoever starts this holds one.
+    #[arg(long, hide = true)]
+    no_lease: bool,
+    /// Start it, wait for the target, and print how to reach it. Not as root.
+    #[arg(long, requires = "bin_dir")]
+    start: bool,
+    /// The directory of PostgreSQL's binaries.
+    #[arg(long)]
+    bin_dir: Option<PathBuf>,
+}
+
+pub async fn run(flags: &Flags) -> Result<()> {
+    ensure!(
+        flags.into.is_absolute(),
+        "--into {} is not absolute",
+        flags.into.display()
+    );
+    let repository = flags.repository.open(&flags.unlock)?;
+    let wanted = Wanted {
+        target: crate::target(&flags.target)?,
+        database: None,
+        backup: flags.backup.as_deref(),
+        into: &flags.into,
+        timeline: flags.target.timeline,
+        bin_dir: flags.bin_dir.as_deref(),
+        homes: Homes::Inside,
+    };
+    let plan = restore::plan(&repository, wanted).await?;
+    if flags.unpack_only {
+        return Ok(restore::perform(&repository, &plan).await?);
+    }
+    print_plan(&plan);
+    let limit = plan.route.limit(&repository, flags.stop_at_gap).await;
+    if flags.dry_run {
+        match limit {
+            Err(Error::NotArchived(reason)) => println!("Not possible yet: {reason}."),
+            other => drop(other?),
+        }
+        println!("Dry run: nothing was touched.");
+        return Ok(());
+    }
+    let (limit, backup) = (limit?, &plan.route.backup);
+    if let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) {
+        recovery::require_startable(bin_dir, backup.major, &flags.into).await?;
+    }
+    let lease = if flags.no_lease {
+        None
+    } else {
+        who::lease_of_restore(&repository, backup).await?
+    };
+    let outcome = async {
+        restore::perform(&repository, &plan).await?;
+        let limit = plan
+            .route
+            .refresh(&repository, limit, flags.stop_at_gap)
+            .await?;
+        let stop = plan.route.stop(&repository, limit, &plan.into).await?;
+        recover(
+            flags,
+            &repository,
+            &plan,
+            Prepared::new(&plan.into, &plan.route, stop)?,
+        )
+        .await
+    }
+    .await;
+    // A copy that is started by hand needs the archive until the lease expires.
+    if let Some(lease) = lease.filter(|_| flags.start || outcome.is_err()) {
+        holds::give_back(&repository, backup.database, &lease.id).await;
+    }
+    outcome
+}
+
+async fn recover(
+    flags: &Flags,
+    repository: &Repository,
+    plan: &Plan,
+    prepared: Prepared,
+) -> Result<()> {
+    let at_target = match plan.route.target {
+        Target::Latest if flags.start || flags.stop_at_gap => AtTarget::Promote,
+        Target::Latest => AtTarget::Continue,
+        _ => AtTarget::Pause,
+    };
+    let mut recovery =
+        prepared.recovery(&plan.into, &flags.repository, &flags.unlock, at_target)?;
+    recovery.parameters.clone_from(&flags.parameter);
+    let path = plan.into.display();
+    let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) else {
+        recovery.limits = plan
+            .route
+            .highest_limits(repository, recovery.stop, &plan.into)
+            .await?;
+        recovery.configure()?;
+        println!(
+            "Restored into {path}. The archive reaches {}.",
+            position(&recovery)
+        );
+        println!(
+            "Start it as the owner of the directory, confined so that it cannot write into other servers' tablespaces:"
+        );
+        println!("  clusterd-backup confined --below {path} -- pg_ctl -D {path} -w start");
+        return Ok(());
+    };
+    println!("Restored into {path}. Replaying WAL; the log is {path}/restore.log.");
+    recovery.run(bin_dir, &mut |_| {}).await?;
+    if recovery.log.accepts_writes {
+        println!(
+            "The copy accepts writes, on a new timeline from {}.",
+            position(&recovery)
+        );
+    } else {
+        println!("The copy is read-only, paused at {}.", position(&recovery));
+    }
+    println!("  psql 'host={path} dbname=postgres'");
+    println!("  pg_dump 'host={path} dbname=DATABASE' --table=TABLE > table.sql");
+    println!("  pg_ctl -D {path} stop && rm -r {path}    # when you are done");
+    Ok(())
+}
+
+fn position(recovery: &Recovery) -> String {
+    match recovery.stop.newest_commit_unix_ms {
+        Some(commit) => format!("{} (last commit {})", recovery.stop.end, moment(commit)),
+        None => format!("{} (no commit since the backup)", recovery.stop.end),
+    }
+}
+
+fn print_plan(plan: &Plan) {
+    for reason in &plan.passed_over {
+        println!("Skipped: {reason}.");
+    }
+    let backup = &plan.route.backup;
+    println!(
+        "From backup {} of {} (complete {}, consistent at {} on timeline {}, {} bytes{}), then WAL until {}, along timeline {}.",
+        backup.id,
+        backup.member,
+        moment(backup.ended_unix_ms),
+        backup.end,
+        backup.timeline,
+        plan.bytes,
+        match plan.builds_on.len() {
+            0 => String::new(),
+            before => format!(", with the {before} it builds on"),
+        },
+        plan.route.target,
+        plan.route.timeline,
+    );
+}

@@ -1,0 +1,40 @@
+//! Runs PostgreSQL's command-line tools.
+
+use std::process::{Output, Stdio};
+
+use anyhow::{Context, Result};
+use tokio::process::Command;
+
+/// The number of output lines that an error repeats.
+const LINES: usize = 20;
+
+/// Runs a program to its end; given up, it is killed.
+pub async fn output(command: &mut Command) -> Result<Output> {
+    let program = command.as_std().get_program().to_owned();
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    let output = command.output().await;
+    output.with_context(|| format!("run {}", program.display()))
+}
+
+/// What a program said, one problem a line.
+pub fn lines(program: &str, said: &Output) -> Vec<String> {
+    let text = [&said.stdout[..], &said.stderr[..]].concat();
+    let text = String::from_utf8_lossy(&text).into_owned();
+    let all: Vec<&str> = text
+        .lines()
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .collect();
+    let mut found: Vec<String> = all
+        .iter()
+        .take(LINES)
+        .map(|line| format!("{program}: {line}"))
+        .collect();
+    if all.len() > LINES {
+        found.push(format!("{program}: and {} lines more", all.len() - LINES));
+    }
+    if found.is_empty() {
+        found.push(format!("{program}: ended with {}", said.status));
+    }
+    found
+}
