@@ -204,7 +204,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
         return Ok(());
     }
     let archive = &flags.archive;
-    let repository = archive.repository.open(&archive.unlock)?;
+    let repository = archive.repository.open_unchecked(&archive.unlock)?;
     ahead.fill(&repository, archive.database, size).await;
     Ok(())
 }

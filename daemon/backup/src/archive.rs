@@ -68,12 +68,7 @@ impl Archive {
         let mut archive = Archive::default();
         for object in repository.list(&names::wal(database)).await? {
             let folder = object.rsplit('/').nth(1);
-            let Some(name) = folder.and_then(|name| WalName::parse(name).ok()) else {
-                archive
-                    .problems
-                    .push(format!("{object} is no object of the archive"));
-                continue;
-            };
+            let name = WalName::parse(folder.unwrap_or_default())?;
             archive.objects.entry(name).or_default().push(object);
         }
         let histories = archive.objects.iter();

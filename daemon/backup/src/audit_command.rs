@@ -29,7 +29,7 @@ pub struct Flags {
 
 /// Looks, and prints what was found.
 pub async fn audit(flags: &Flags) -> Result<ExitCode> {
-    let repository = flags.repository.open(&flags.unlock)?;
+    let repository = flags.repository.open(&flags.unlock).await?;
     let archived = flags.archived.as_deref().map(WalName::parse).transpose()?;
     let database = crate::database_of(&repository, flags.database).await?;
     let found = survey::look(&repository, database, archived.as_ref()).await?;
@@ -69,6 +69,9 @@ fn text(found: &Survey) -> String {
     }
     for problem in &found.problems {
         text.push_str(&format!("WRONG: {problem}\n"));
+    }
+    for name in &found.stray {
+        text.push_str(&format!("Ignored stray file: {name}\n"));
     }
     text
 }

@@ -10,7 +10,7 @@ use crate::{Place, Unlock};
 
 /// Exit code 0 only when a member can archive and back up there.
 pub async fn run(place: &Place) -> Result<ExitCode> {
-    let repository = place.open(&Unlock { identity: None })?;
+    let repository = place.open_unchecked(&Unlock { identity: None })?;
     let word = format!("{}-{}", now_unix_ms(), std::process::id());
     let found = check::check(&repository, &word).await?;
     for tried in &found.tried {

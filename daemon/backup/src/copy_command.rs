@@ -39,6 +39,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
         from.stanza().is_none() && to.stanza().is_none(),
         "pgBackRest keeps its copies itself (repo2-…)"
     );
+    cluster_backup::identity::require_present(&from).await?;
     let database = crate::database_of(&from, flags.database).await?;
     let copied = copy::copy(&from, &to, database).await?;
     match flags.json {

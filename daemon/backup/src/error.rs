@@ -166,7 +166,26 @@ pub enum Error {
         /// The last target before the gap.
         last_reachable: String,
     },
+    /// The repository is absent, or is not the expected one.
+    #[error("{0}")]
+    WrongRepository(String),
     /// A thread was given up.
     #[error("{0} was given up")]
     GivenUp(&'static str),
+}
+
+impl Error {
+    /// Whether an object store refused the request for lack of permission.
+    pub fn is_denied(&self) -> bool {
+        use object_store::Error::{PermissionDenied, Unauthenticated};
+        match self {
+            Error::Store {
+                source: PermissionDenied { .. } | Unauthenticated { .. },
+                ..
+            } => true,
+            // The library does not classify the errors of a listing.
+            Error::Store { source, .. } => source.to_string().contains("403 Forbidden"),
+            _ => false,
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use cluster_backup::names::WalName;
-use cluster_backup::{command, stream};
+use cluster_backup::{command, identity, stream};
 use cluster_core::model::TimelineId;
 
 use crate::ahead::Ahead;
@@ -74,7 +74,7 @@ pub async fn fetch(flags: &Flags) -> Result<bool> {
 async fn fetch_for_standby(flags: &Flags, name: &WalName, along: TimelineId) -> bool {
     let fetched = async {
         let archive = &flags.archive;
-        let repository = archive.repository.open(&archive.unlock)?;
+        let repository = archive.repository.open_unchecked(&archive.unlock)?;
         let along = match flags.newest {
             true => stream::newest(&repository, archive.database, along).await?,
             false => along,
@@ -94,9 +94,14 @@ async fn fetch_for_standby(flags: &Flags, name: &WalName, along: TimelineId) -> 
 
 async fn fetch_now(flags: &Flags, name: &WalName) -> Result<bool> {
     let archive = &flags.archive;
-    let repository = archive.repository.open(&archive.unlock)?;
+    let repository = archive.repository.open_unchecked(&archive.unlock)?;
     let along = flags.timeline.map(TimelineId);
-    Ok(stream::fetch(&repository, archive.database, name, along, &flags.path).await?)
+    let is_found = stream::fetch(&repository, archive.database, name, along, &flags.path).await?;
+    if !is_found {
+        // Recovery would take an absent repository for the end of the archive.
+        identity::require_present(&repository).await?;
+    }
+    Ok(is_found)
 }
 
 /// `restore_command` without the file's name and place; PostgreSQL runs it in its data directory.

@@ -57,7 +57,7 @@ pub fn key(command: KeyCommand) -> anyhow::Result<()> {
 }
 
 async fn check(place: Place, unlock: Unlock) -> anyhow::Result<()> {
-    let checked = keys::check(&place.open(&unlock)?).await?;
+    let checked = keys::check(&place.open(&unlock).await?).await?;
     let closed = closed(checked.iter());
     println!(
         "{} of {} data keys can be opened.",
@@ -73,7 +73,7 @@ async fn check(place: Place, unlock: Unlock) -> anyhow::Result<()> {
 }
 
 async fn add(place: Place, unlock: Unlock, recipient: Recipient) -> anyhow::Result<()> {
-    let done = keys::add(&place.open(&unlock)?, &recipient).await?;
+    let done = keys::add(&place.open(&unlock).await?, &recipient).await?;
     let closed = closed(done.iter().map(|(checked, _)| checked));
     let added = done.iter().filter(|(_, put)| *put == Put::Stored).count();
     println!(

@@ -33,7 +33,7 @@ use clap::{Args, Parser, Subcommand};
 use cluster_backup::archive::chain;
 use cluster_backup::names::WalName;
 use cluster_backup::restore::{Target, moment};
-use cluster_backup::{Options, Repository, manifest};
+use cluster_backup::{Options, Repository, identity, manifest};
 use cluster_core::model::{Lsn, TimelineId};
 
 /// Recovery takes a plain failure for "there is no such file" and ends. Anything above 125 stops it.
@@ -71,6 +71,14 @@ enum Command {
     Ahead(ahead::Flags),
     /// Run a program, such as pg_ctl on a restored copy, that can write below some directories only.
     Confined(confined::Flags),
+    /// Mark a directory or bucket as a repository. A new cluster does this by itself.
+    Init {
+        #[command(flatten)]
+        repository: Place,
+        /// Replace a lost repository: the identifier that the cluster expects.
+        #[arg(long)]
+        id: Option<String>,
+    },
     /// The backups of a repository.
     List {
         #[command(flatten)]
@@ -140,7 +148,14 @@ struct Unlock {
 }
 
 impl Place {
-    fn open(&self, unlock: &Unlock) -> anyhow::Result<Repository> {
+    /// Opens a repository that must exist.
+    async fn open(&self, unlock: &Unlock) -> anyhow::Result<Repository> {
+        let repository = self.open_unchecked(unlock)?;
+        identity::require_present(&repository).await?;
+        Ok(repository)
+    }
+
+    fn open_unchecked(&self, unlock: &Unlock) -> anyhow::Result<Repository> {
         let options = Options {
             credentials: self.credentials.clone(),
             identity: unlock.identity.clone(),
@@ -155,8 +170,7 @@ async fn database_of(repository: &Repository, named: Option<u64>) -> anyhow::Res
     if let Some(database) = named {
         return Ok(database);
     }
-    let folders = repository.folders("").await?;
-    let all: Vec<u64> = folders.iter().filter_map(|it| it.parse().ok()).collect();
+    let all = identity::databases(repository).await?;
     match all.as_slice() {
         [one] => Ok(*one),
         [] => anyhow::bail!("{} holds nothing", repository.place()),
@@ -219,6 +233,7 @@ fn main() -> ExitCode {
             Ok(never) => match never {},
             Err(error) => Err(error),
         },
+        Command::Init { repository, id } => run(init(&repository, id)).map(|()| ExitCode::SUCCESS),
         Command::List { repository, json } => {
             run(list(&repository, json)).map(|()| ExitCode::SUCCESS)
         }
@@ -273,8 +288,16 @@ fn push(socket: &Path, name: &str) -> anyhow::Result<()> {
     }
 }
 
+async fn init(place: &Place, wanted: Option<String>) -> anyhow::Result<()> {
+    let repository = place.open_unchecked(&Unlock { identity: None })?;
+    let id = identity::create(&repository, wanted.clone()).await?;
+    identity::require(&repository, wanted.as_ref().unwrap_or(&id)).await?;
+    println!("{} is repository {id}.", place.repository);
+    Ok(())
+}
+
 async fn list(place: &Place, json: bool) -> anyhow::Result<()> {
-    let listed = manifest::read_all(&place.open(&Unlock { identity: None })?).await?;
+    let listed = manifest::read_all(&place.open(&Unlock { identity: None }).await?).await?;
     let backups = listed.backups;
     if json {
         println!("{}", serde_json::to_string_pretty(&backups)?);

@@ -169,6 +169,28 @@ pub fn of_backup(database: u64, id: &str, file: &str) -> String {
     format!("{database}/backup/{id}/{file}")
 }
 
+/// Whether a name below a database's folder cannot be ours, like the files that NFS, editors and copy tools leave.
+pub fn is_stray(object: &str) -> bool {
+    let parts: Vec<&str> = object.split('/').collect();
+    let is_content = |file: &str| {
+        let is_hash = |hash: &str| {
+            hash.chars()
+                .all(|c| c.is_ascii_hexdigit() || c == '-' || c == CHECKED_ELSEWHERE)
+        };
+        file.starts_with(|c: char| c.is_ascii_digit()) && hash_of(file).is_some_and(is_hash)
+    };
+    match parts[..] {
+        _ if parts.iter().any(|part| part.starts_with(['.', '@'])) => true,
+        [_, "wal" | "stream", timeline, name, file] => {
+            WalName::parse(name).is_err() || name[..8] != *timeline || !is_content(file)
+        }
+        [_, "wal" | "stream", ..] => true,
+        [_, "keys", .., file] => !file.ends_with(".age"),
+        [_, "pin" | "lease" | "verification", .., file] => !file.ends_with(".json"),
+        _ => false,
+    }
+}
+
 /// The manifest of a backup.
 pub const MANIFEST: &str = "manifest.json";
 

@@ -58,7 +58,7 @@ pub struct PinFlags {
 
 /// Plans for each database, and deletes with `--yes`.
 pub async fn prune(flags: &Flags) -> Result<()> {
-    let repository = flags.repository.open(&flags.unlock)?;
+    let repository = flags.repository.open(&flags.unlock).await?;
     if let Some(stanza) = repository.stanza() {
         return expire(flags, stanza).await;
     }
@@ -168,7 +168,7 @@ async fn databases(repository: &Repository) -> Result<Vec<u64>> {
 
 /// Pins a backup.
 pub async fn pin(flags: &PinFlags) -> Result<()> {
-    let repository = flags.repository.open(&flags.unlock)?;
+    let repository = flags.repository.open(&flags.unlock).await?;
     let backups = manifest::list(&repository).await?;
     let backup = backups.iter().find(|it| it.id == flags.id);
     let backup = backup.with_context(|| format!("there is no backup named {}", flags.id))?;
@@ -185,7 +185,7 @@ pub async fn pin(flags: &PinFlags) -> Result<()> {
 
 /// Takes the pin away.
 pub async fn unpin(place: &Place, id: &str) -> Result<()> {
-    let repository = place.open(&Unlock { identity: None })?;
+    let repository = place.open(&Unlock { identity: None }).await?;
     for database in databases(&repository).await? {
         let pins = holds::pins(&repository, database).await?;
         if pins.iter().any(|it| it.backup == id) {

@@ -84,7 +84,7 @@ pub struct Begun {
 /// Runs it. Ends when standard input does, or when it is told to.
 pub async fn rebuild(flags: &Flags) -> Result<()> {
     ensure!(flags.into.is_absolute(), "--into is not absolute");
-    let repository = flags.repository.open(&flags.unlock)?;
+    let repository = flags.repository.open(&flags.unlock).await?;
     let target = crate::target(&flags.target)?;
     if flags.dry_run {
         // The place itself may hold what an earlier one has left.

@@ -54,7 +54,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
         "--into {} is not absolute",
         flags.into.display()
     );
-    let repository = flags.repository.open(&flags.unlock)?;
+    let repository = flags.repository.open(&flags.unlock).await?;
     let wanted = Wanted {
         target: crate::target(&flags.target)?,
         database: None,

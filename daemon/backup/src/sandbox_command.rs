@@ -49,7 +49,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
 
 async fn stand(flags: &Flags) -> Result<()> {
     let copy = &flags.copy;
-    let repository = copy.repository.open(&copy.unlock)?;
+    let repository = copy.repository.open(&copy.unlock).await?;
     let target = crate::target(&copy.target)?;
     let begun = rebuild::unpack(copy, &repository, &target, &copy.into).await?;
     let mut recovery =

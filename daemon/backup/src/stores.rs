@@ -1,6 +1,6 @@
 //! Which object store a place is, and how long it may take to answer.
 
-use std::path::Path as FilePath;
+use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use url::Url;
 
 use crate::Error;
 use crate::credentials::Credentials;
+use crate::http::Connector;
 use crate::pgbackrest::{self, Shown, Stanza};
 
 /// No connection within this: the store is away.
@@ -87,13 +88,12 @@ pub(crate) fn open(place: &str, credentials: Option<&FilePath>) -> Result<Opened
         if credentials.is_some() {
             return Err(bad(DIRECTORY_WITH_CREDENTIALS.to_owned()));
         }
-        std::fs::create_dir_all(place).map_err(|error| bad(error.to_string()))?;
-        let store = LocalFileSystem::new_with_prefix(FilePath::new(place))
-            .map_err(|error| bad(error.to_string()))?;
+        // The directory may not exist. Only a path with `..` has to be resolved now.
+        let base = Path::from_absolute_path(FilePath::new(place).components().collect::<PathBuf>())
+            .or_else(|_| Path::from_filesystem_path(place));
         return Ok(Opened {
-            // A segment is given free by PostgreSQL as soon as it is said to be archived.
-            store: Arc::new(store.with_fsync(true)),
-            base: Path::default(),
+            store: Arc::new(LocalFileSystem::new().with_fsync(true)),
+            base: base.map_err(|error| bad(error.to_string()))?,
             is_read_only: false,
             stanza: None,
         });
@@ -153,9 +153,10 @@ pub(crate) fn open(place: &str, credentials: Option<&FilePath>) -> Result<Opened
 
 /// One kind of store: the builders have the same methods, but no trait.
 macro_rules! built {
-    ($builder:ty, $url:expr, $kind:literal, $credentials:expr) => {{
+    ($builder:ty, $url:expr, $kind:literal, $credentials:expr, $connector:expr) => {{
         let builder = <$builder>::new()
             .with_url($url)
+            .with_http_connector($connector)
             .with_retry(retry())
             .with_client_options(client());
         let options = $credentials.options($kind)?;
@@ -174,16 +175,26 @@ fn build(
     url: &Url,
     credentials: &Credentials,
 ) -> Result<Arc<dyn ObjectStore>, Error> {
+    let connector = Connector {
+        is_s3: scheme == ObjectStoreScheme::AmazonS3,
+    };
     match scheme {
         ObjectStoreScheme::AmazonS3 => {
-            built!(AmazonS3Builder, url.as_str(), "an S3 store", credentials)
+            built!(
+                AmazonS3Builder,
+                url.as_str(),
+                "an S3 store",
+                credentials,
+                connector
+            )
         }
         ObjectStoreScheme::GoogleCloudStorage => {
             built!(
                 GoogleCloudStorageBuilder,
                 url.as_str(),
                 "Google's store",
-                credentials
+                credentials,
+                connector
             )
         }
         ObjectStoreScheme::MicrosoftAzure => {
@@ -191,12 +202,13 @@ fn build(
                 MicrosoftAzureBuilder,
                 url.as_str(),
                 "Azure's store",
-                credentials
+                credentials,
+                connector
             )
         }
         ObjectStoreScheme::Http => {
             let host = &url[..url::Position::BeforePath];
-            built!(HttpBuilder, host, "an HTTP server", credentials)
+            built!(HttpBuilder, host, "an HTTP server", credentials, connector)
         }
         // `file:`, `memory:` and what a later library may know.
         _ => Err(Error::BadPlace {

@@ -145,26 +145,60 @@ async fn store(
         Some(Step::Part(first)) => first,
     };
     repository.require_writable()?;
+    if repository.is_directory() {
+        let write = move |file: &mut std::fs::File| {
+            file.write_all(&first)?;
+            loop {
+                match steps.blocking_recv() {
+                    Some(Step::Part(part)) => file.write_all(&part)?,
+                    Some(Step::Last(part)) => return file.write_all(&part).map(|()| true),
+                    None => return Ok(false),
+                }
+            }
+        };
+        return repository.create_file(name, write).await;
+    }
+    let path = repository.path(name);
     let begun = repository
         .store()
-        .put_multipart_opts(&repository.path(name), Default::default())
+        .put_multipart_opts(&path, Default::default())
         .await;
     let mut upload = begun.map_err(failed("store", name))?;
-    let sent = match send(&mut upload, first, steps).await {
-        Ok(Some(bytes)) => upload.complete().await.map(|_| Some(bytes)),
+    let outcome = match send(&mut upload, first, steps).await {
+        Ok(Some(bytes)) => complete(repository, name, &mut upload, bytes)
+            .await
+            .map(Some),
         Ok(None) => Ok(None),
-        Err(error) => Err(error),
+        Err(error) => Err(failed("store", name)(error)),
     };
-    if !matches!(sent, Ok(Some(_))) {
-        // Needs a permission of its own: without it a rule of the bucket clears what is left.
+    if !matches!(outcome, Ok(Some(Put::Stored))) {
+        // This needs its own permission. Without it, a lifecycle rule has to remove the parts.
         let _ = upload.abort().await;
     }
-    match sent.map_err(failed("store", name))? {
-        None => Ok(None),
-        Some(bytes) => {
-            repository.confirm(name, bytes).await?;
-            Ok(Some(Put::Stored))
-        }
+    outcome
+}
+
+/// Only S3 completes an upload conditionally, so existence is also checked just before.
+async fn complete(
+    repository: &Repository,
+    name: &str,
+    upload: &mut Box<dyn MultipartUpload>,
+    bytes: u64,
+) -> Result<Put, Error> {
+    match repository.size(name).await {
+        Ok(Some(_)) => return Ok(Put::WasThere),
+        Err(error) if !error.is_denied() => return Err(error),
+        Ok(None) | Err(_) => {}
+    }
+    match upload.complete().await {
+        Ok(_) => repository
+            .confirm(name, Some(bytes))
+            .await
+            .map(|()| Put::Stored),
+        // A retry fails if its first attempt completed the upload.
+        Err(_) if repository.size(name).await.ok().flatten() == Some(bytes) => Ok(Put::Stored),
+        Err(object_store::Error::Precondition { .. }) => Ok(Put::WasThere),
+        Err(error) => Err(failed("store", name)(error)),
     }
 }
 

@@ -126,7 +126,7 @@ pub async fn verify(flags: &Flags) -> Result<ExitCode> {
         Some(counted) => Target::Lsn(counted.at),
         None => crate::target(&flags.target)?,
     };
-    let repository = flags.repository.open(&flags.unlock)?;
+    let repository = flags.repository.open(&flags.unlock).await?;
     let mut report = Report {
         format: FORMAT,
         id: format!("{:08x}", std::process::id()),
@@ -427,7 +427,7 @@ fn replace_last(report: &mut Report, findings: Findings) {
 
 /// Prints the results that were kept.
 pub async fn list(place: &Place, json: bool) -> Result<()> {
-    let reports = verify::kept::list(&place.open(&Unlock { identity: None })?).await?;
+    let reports = verify::kept::list(&place.open(&Unlock { identity: None }).await?).await?;
     if json {
         println!("{}", serde_json::to_string_pretty(&reports)?);
         return Ok(());

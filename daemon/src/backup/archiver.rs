@@ -22,8 +22,8 @@ use crate::reconcile::durable::DurableRecord;
 use crate::telemetry;
 
 use super::backlog::{Backlog, Sender};
+use super::identity::Verifier;
 use super::require_own;
-use super::shelf::Shelf;
 use super::teller::Teller;
 
 /// A name is short, and the program that sends it is ours.
@@ -45,7 +45,7 @@ pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
 /// The task's parts.
 pub struct Archiver {
     /// Where to.
-    pub shelf: Arc<Shelf>,
+    pub shelf: Arc<Verifier>,
     /// Who is told how it goes.
     pub teller: Arc<Teller>,
     /// Where it listens.

@@ -10,6 +10,7 @@ mod backlog;
 mod cataloguer;
 mod copier;
 mod coverage;
+mod identity;
 mod keeper;
 mod previous;
 mod programs;
@@ -115,8 +116,13 @@ pub fn start(place: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<St
         .enable_all()
         .build()
         .context("a runtime for backups")?;
-    let reader = Arc::new(Shelf::new(place.repository.clone(), place.read_options));
-    let shelf = Arc::new(Shelf::new(place.repository, place.options));
+    let shelf = Arc::new(identity::Verifier {
+        reader: Shelf::new(place.repository.clone(), place.read_options),
+        writer: Shelf::new(place.repository, place.options),
+        postgres: place.postgres.clone(),
+        board: place.board.clone(),
+        verified: tokio::sync::Mutex::default(),
+    });
     let told = watch::Sender::new(None);
     let archive = told.subscribe();
     let teller = Arc::new(Teller {
@@ -147,7 +153,6 @@ pub fn start(place: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<St
     let backups = Backups {
         me: place.me,
         shelf,
-        reader,
         postgres: place.postgres,
         board: place.board,
         beside: runtime.handle().clone(),

@@ -48,7 +48,7 @@ impl Backups {
             let why = format!("PostgreSQL {major} knows no other (17 and later do)");
             return Err(Extent::FullBecause(why));
         }
-        let found = match self.reader.repository().await {
+        let found = match self.shelf.reader().await {
             Ok(repository) => self.newest(&repository, state).await,
             Err(why) => Err(why),
         };
@@ -98,7 +98,7 @@ impl Backups {
         // What was kept of another one.
         let _ = std::fs::remove_dir_all(&folder);
         std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
-        let repository = self.reader.repository().await?;
+        let repository = self.shelf.reader().await?;
         let fetched = manifest::fetch(&repository, manifest, LIST, list).await;
         fetched.map_err(|error| {
             let why = telemetry::chain(&error);

@@ -17,14 +17,14 @@ use crate::postgres::{FlushWatch, Flushed};
 use crate::reconcile::durable::DurableRecord;
 use crate::telemetry;
 
+use super::identity::Verifier;
 use super::require_own;
-use super::shelf::Shelf;
 use super::teller::Teller;
 
 /// Its parts.
 pub struct Streamer {
     /// Where to.
-    pub shelf: Arc<Shelf>,
+    pub shelf: Arc<Verifier>,
     /// Who is told how far it is.
     pub teller: Arc<Teller>,
     /// `pg_wal`.

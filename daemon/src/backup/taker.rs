@@ -19,8 +19,8 @@ use crate::postgres::{BaseBackup, Postgres, Progress};
 use crate::telemetry;
 
 use super::cataloguer::Tidings;
+use super::identity::Verifier;
 use super::require_own;
-use super::shelf::Shelf;
 
 /// Where a copy lies until it is stored, below the façade's own directory.
 const SPOOL: &str = "backup-spool";
@@ -38,9 +38,7 @@ pub struct Backups {
     /// Own name.
     pub me: MemberName,
     /// Where to.
-    pub shelf: Arc<Shelf>,
-    /// The same, with what may read there.
-    pub reader: Arc<Shelf>,
+    pub shelf: Arc<Verifier>,
     /// The server.
     pub postgres: Postgres,
     /// The truth.
@@ -363,9 +361,9 @@ impl BackupControl for Backups {
     }
 
     async fn list(&self) -> Listed {
-        let shelf = Arc::clone(&self.reader);
+        let shelf = Arc::clone(&self.shelf);
         let read = async move {
-            let repository = shelf.repository().await?;
+            let repository = shelf.reader().await?;
             let listed = manifest::read_all(&repository).await;
             let listed = listed.map_err(|error| telemetry::chain(&error))?;
             for error in &listed.damaged {
@@ -375,7 +373,7 @@ impl BackupControl for Backups {
         };
         let read = self.beside.spawn(read).await;
         let read = read.unwrap_or_else(|error| Err(error.to_string()));
-        let repository = self.reader.place().to_owned();
+        let repository = self.shelf.place().to_owned();
         match read {
             Ok(backups) => Listed {
                 repository,

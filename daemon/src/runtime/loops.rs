@@ -252,6 +252,9 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         turn: built.turn,
     };
     if let (Some(backups), Some(programs)) = (built.backups, backup_programs(config)) {
+        backups
+            .beside
+            .spawn(Arc::clone(&backups.shelf).monitor(Arc::clone(&findings)));
         let interval = config.backup.as_ref().map(|it| it.audit_interval);
         if let Some(interval) = interval.filter(|it| !it.is_zero()) {
             let auditor = backup::Auditor {

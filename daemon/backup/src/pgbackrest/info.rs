@@ -18,6 +18,21 @@ pub struct Info {
     pub archive: Vec<Archive>,
     pub backup: Vec<Backup>,
     pub db: Vec<Database>,
+    #[serde(default)]
+    pub status: Status,
+    #[serde(default)]
+    pub repo: Vec<Repo>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct Status {
+    pub code: u32,
+    pub message: String,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Repo {
+    pub status: Status,
 }
 
 #[derive(Debug, Deserialize)]

@@ -6,7 +6,8 @@ mod info;
 mod shown;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use cluster_core::model::{Epoch, MemberName};
 
@@ -23,8 +24,15 @@ pub(crate) use shown::Shown;
 const SCHEME: &str = "pgbackrest:";
 /// Its exit code when a file of WAL is not in the archive.
 const NOT_THERE: i32 = 1;
-/// What it advises when it does not know the stanza yet.
-const UNKNOWN_STANZA: &str = "stanza-create";
+/// Status codes of `info` for a stanza that does not exist, and for an error of any other kind.
+const MISSING_STANZA: [u32; 2] = [1, 3];
+const OTHER_ERROR: u32 = 99;
+
+/// Time limits: for one file or query (shorter than `archive_command` waits), for a listing of the
+/// archive, and for a command that handles whole backups.
+const FILE_LIMIT: Duration = Duration::from_secs(100);
+const LIST_LIMIT: Duration = Duration::from_secs(600);
+const BACKUP_LIMIT: Duration = Duration::from_secs(72 * 3600);
 
 /// Whether a repository is one of pgBackRest's.
 pub fn is_place(place: &str) -> bool {
@@ -102,19 +110,39 @@ impl Stanza {
     /// What pgBackRest said.
     pub async fn push(&self, file: &Path) -> Result<Put, Error> {
         let data_dir = file.parent().and_then(Path::parent).unwrap_or(file);
-        let push = || {
-            let mut push = self.of_data(data_dir);
-            push.arg("archive-push").arg(file);
-            push
-        };
-        let mut said = run(push()).await?;
-        if words(&said).contains(UNKNOWN_STANZA) {
-            let mut create = self.of_data(data_dir);
-            create.args(["--no-online", "stanza-create"]);
-            require(run(create).await?)?;
-            said = run(push()).await?;
+        let mut push = self.of_data(data_dir);
+        push.arg("archive-push").arg(file);
+        require(run(push, FILE_LIMIT).await?).map(|_| Put::Stored)
+    }
+
+    /// Creates the stanza for the database in `data_dir`.
+    pub async fn create(&self, data_dir: &Path) -> Result<(), Error> {
+        let mut create = self.of_data(data_dir);
+        create.args(["--no-online", "stanza-create"]);
+        require(run(create, FILE_LIMIT).await?).map(drop)
+    }
+
+    pub(crate) async fn exists(&self) -> Result<bool, Error> {
+        Ok(self.info().await?.is_some())
+    }
+
+    /// `None` if the stanza does not exist. `info` exits with 0 even if it cannot read the repository.
+    async fn info(&self) -> Result<Option<Info>, Error> {
+        let mut command = self.command();
+        command.args(["--output=json", "info"]);
+        let info = Info::parse(&require(run(command, FILE_LIMIT).await?)?)?;
+        if info.status.code == OTHER_ERROR {
+            let messages: Vec<&str> = info
+                .repo
+                .iter()
+                .map(|repo| repo.status.message.as_str())
+                .collect();
+            return Err(Error::Refused(format!(
+                "pgbackrest could not read its repository: {}",
+                messages.join("; ")
+            )));
         }
-        require(said).map(|_| Put::Stored)
+        Ok(Some(info).filter(|info| !MISSING_STANZA.contains(&info.status.code)))
     }
 
     /// Brings a file of WAL back for the server in whose data directory this runs; none elsewhere: pgBackRest wants to see
@@ -129,7 +157,7 @@ impl Stanza {
         }
         let mut fetch = self.of_data(&here);
         fetch.arg("archive-get").arg(name.as_str()).arg(to);
-        let said = run(fetch).await?;
+        let said = run(fetch, FILE_LIMIT).await?;
         match said.status.code() {
             Some(NOT_THERE) => Ok(Some(false)),
             _ => require(said).map(|_| Some(true)),
@@ -149,7 +177,7 @@ impl Stanza {
         copy.arg(format!("--annotation=epoch={}", server.epoch.0));
         let kind = if is_full { "full" } else { "incr" };
         copy.args(["--start-fast", &format!("--type={kind}"), "backup"]);
-        let done = require(run(copy).await?).map(drop);
+        let done = require(run(copy, BACKUP_LIMIT).await?).map(drop);
         self.listed.forget().await;
         done
     }
@@ -162,7 +190,7 @@ impl Stanza {
         let mut verify = self.command();
         verify.args(["--output=text", "--verbose", "verify"]);
         // It ends with 0 whatever it finds.
-        let said = require(run(verify).await?)?;
+        let said = require(run(verify, BACKUP_LIMIT).await?)?;
         let said = String::from_utf8_lossy(&said).into_owned();
         let lines: Vec<String> = said.lines().map(|line| line.trim().to_owned()).collect();
         let is_wrong = |line: &String| line.contains("invalid") || line.contains("missing");
@@ -183,7 +211,7 @@ impl Stanza {
     pub(crate) async fn tablespaces(&self, backup: &str) -> Result<Places, Error> {
         let mut ask = self.command();
         ask.args(["--output=json", &format!("--set={backup}"), "info"]);
-        let info = Info::parse(&require(run(ask).await?)?)?;
+        let info = Info::parse(&require(run(ask, FILE_LIMIT).await?)?)?;
         Ok(info.tablespaces())
     }
 
@@ -214,7 +242,7 @@ impl Stanza {
             restore.arg(format!("--tablespace-map={number}={}", place.display()));
         }
         restore.args([&format!("--set={backup}"), "--type=none", "restore"]);
-        let restored = require(run(restore).await?).map(drop);
+        let restored = require(run(restore, BACKUP_LIMIT).await?).map(drop);
         if !first.is_empty() {
             make_private(&own)?;
         }
@@ -239,16 +267,22 @@ impl Stanza {
         expire.arg("--repo1-retention-full-type=time");
         expire.arg(format!("--repo1-retention-full={}", days.max(1)));
         expire.arg("expire");
-        let done = require(run(expire).await?).map(drop);
+        let done = require(run(expire, BACKUP_LIMIT).await?).map(drop);
         self.listed.forget().await;
         done
     }
 }
 
-/// On a thread that may block.
-async fn run(mut command: Command) -> Result<Output, Error> {
-    let ran = tokio::task::spawn_blocking(move || command.output()).await;
-    let ran = ran.map_err(|_| Error::GivenUp("pgbackrest"))?;
+/// Runs a command, and kills it after `limit`.
+async fn run(command: Command, limit: Duration) -> Result<Output, Error> {
+    let mut command = tokio::process::Command::from(command);
+    let running = Box::pin(command.stdin(Stdio::null()).kill_on_drop(true).output());
+    let ran = tokio::time::timeout(limit, running).await.map_err(|_| {
+        Error::Refused(format!(
+            "pgbackrest did not finish within {} s",
+            limit.as_secs()
+        ))
+    })?;
     ran.map_err(|source| Error::File {
         verb: "run",
         path: "pgbackrest".into(),
@@ -266,5 +300,18 @@ fn require(said: Output) -> Result<Vec<u8>, Error> {
     match said.status.success() {
         true => Ok(said.stdout),
         false => Err(Error::Refused(format!("pgbackrest: {}", words(&said)))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hanging_command_times_out() {
+        let mut command = Command::new("sleep");
+        command.arg("1000");
+        let error = run(command, Duration::from_millis(10)).await.unwrap_err();
+        assert!(error.to_string().contains("did not finish"), "{error}");
     }
 }

@@ -19,8 +19,8 @@ use object_store::{
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::info::{Entry, Info};
-use super::{Stanza, require, run};
+use super::info::Entry;
+use super::{FILE_LIMIT, LIST_LIMIT, Stanza, require, run};
 use crate::compress::compress;
 use crate::names::{self, CHECKED_ELSEWHERE, WalName};
 
@@ -101,9 +101,11 @@ impl Shown {
     }
 
     async fn read(&self) -> Result<Objects, crate::Error> {
-        let mut ask = self.0.command();
-        ask.args(["--output=json", "info"]);
-        let info = Info::parse(&require(run(ask).await?)?)?;
+        let info = self.0.info().await?.ok_or_else(|| {
+            crate::Error::WrongRepository(format!(
+                "could not find {self}: its repository is missing, unmounted or empty"
+            ))
+        })?;
         let mut found = Objects::new();
         for database in &info.db {
             let id = database.system_id;
@@ -141,10 +143,12 @@ impl Shown {
         let folder = format!("archive/{}/{archive}", self.0.name);
         let mut list = self.0.command();
         list.args(["--recurse", "--output=json", "repo-ls", &folder]);
-        let entries: BTreeMap<String, Entry> = serde_json::from_slice(&require(run(list).await?)?)
-            .map_err(|error| crate::Error::BadDocument {
-                name: folder.clone(),
-                why: error.to_string(),
+        let entries: BTreeMap<String, Entry> =
+            serde_json::from_slice(&require(run(list, LIST_LIMIT).await?)?).map_err(|error| {
+                crate::Error::BadDocument {
+                    name: folder.clone(),
+                    why: error.to_string(),
+                }
             })?;
         for (path, entry) in entries.into_iter().filter(|(_, it)| it.kind == "file") {
             let file = path.rsplit('/').next().unwrap_or(&path);
@@ -175,7 +179,7 @@ impl Shown {
         };
         let mut get = self.0.command();
         get.args(["repo-get", place]);
-        let content = require(run(get).await?)?;
+        let content = require(run(get, FILE_LIMIT).await?)?;
         let file = place.rsplit('/').next().unwrap_or(place);
         let mut decoder: Box<dyn Read> = match file.rsplit_once('.') {
             Some((_, "zst")) => return Ok(content.into()),

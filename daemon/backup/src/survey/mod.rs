@@ -41,6 +41,9 @@ pub struct Survey {
     pub names: Vec<String>,
     /// What else is wrong.
     pub problems: Vec<String>,
+    /// The first files that do not belong in the repository. They are ignored.
+    #[serde(default)]
+    pub stray: Vec<String>,
     /// The backups themselves, oldest first.
     #[serde(default)]
     pub catalogue: Vec<CataloguedBackup>,
@@ -120,6 +123,14 @@ pub async fn look(
             || ids(&self::backups(repository, database).await?) == ids(&held.backups);
         if is_settled {
             found.catalogue = held.backups.iter().map(Manifest::entry).collect();
+            let files = repository
+                .list_all(&database.to_string())
+                .await?
+                .into_iter();
+            found.stray = files
+                .filter(|name| names::is_stray(name))
+                .take(NAMED)
+                .collect();
             return Ok(found);
         }
     }

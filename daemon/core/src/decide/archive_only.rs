@@ -10,7 +10,7 @@ use super::reason::Reason;
 /// Whether this member is to be one now. One that a commit waits for streams until the leader has let it go.
 pub fn is_wanted(view: &MemberView) -> bool {
     archive_only::is_asked_for(&view.state.tags_of(view.me))
-        && view.health.reads_repository
+        && view.health.reads_archive()
         && view.state.settings.standby_cluster.is_none()
         && view.state.is_spared(view.me)
 }

@@ -295,7 +295,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
     };
     let why = format!("its WAL ends at {end}, and the primary keeps WAL from {oldest} on only");
     match archive {
-        None if view.health.reads_repository => {
+        None if view.health.reads_archive() => {
             let reason = Reason::AsksArchive(why);
             return attach(reign.holder.clone(), reign, WalFrom::Both, reason);
         }

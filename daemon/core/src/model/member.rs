@@ -216,9 +216,29 @@ pub struct Health {
     /// The server log cannot be searched, so `cancelled_waits` is incomplete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancelled_waits_unknown: bool,
+    /// The backup repository that this member expects to find.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<RepositoryIdentity>,
+    /// Its config file has a `restore_command`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_restore_command: bool,
+}
+
+/// A backup repository and the identifier in its marker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryIdentity {
+    /// The configured path or URL.
+    pub location: String,
+    /// The identifier.
+    pub id: String,
 }
 
 impl Health {
+    /// Whether a standby on this member can fetch archived WAL.
+    pub fn reads_archive(&self) -> bool {
+        self.reads_repository || self.has_restore_command
+    }
+
     /// Whether the named check ran and found a problem.
     pub fn fails(&self, check: &str) -> bool {
         matches!(self.checks.get(check), Some(CheckResult::Failed(_)))

@@ -2,6 +2,7 @@
 //! the archive of WAL whole across a promotion.
 
 mod pace;
+mod repository_identity;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

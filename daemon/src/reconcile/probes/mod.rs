@@ -11,7 +11,9 @@ use cluster_core::decide::slots::WalRoom;
 use cluster_core::model::check::CheckResult;
 use cluster_core::model::collations::{Collations, OfPrimary};
 use cluster_core::model::lease::Moment;
-use cluster_core::model::member::{ArchiveReport, Health, Pending, Probe, Refusal};
+use cluster_core::model::member::{
+    ArchiveReport, Health, Pending, Probe, Refusal, RepositoryIdentity,
+};
 use cluster_core::model::request::Step;
 use cluster_core::model::settings::Mode;
 use cluster_core::model::slots::SlotReport;
@@ -73,6 +75,7 @@ struct Inner {
     collations: Option<Collations>,
     of_primary: Option<OfPrimary>,
     checks: BTreeMap<String, CheckResult>,
+    repository: Option<RepositoryIdentity>,
 }
 
 #[derive(Default)]
@@ -152,9 +155,15 @@ impl Findings {
             knows_catalogue: true,
             collations: inner.collations.clone(),
             restoring: self.restoring.as_ref().and_then(|it| it.borrow().clone()),
+            repository: inner.repository.clone(),
             checks: inner.checks.clone(),
             ..Health::default()
         }
+    }
+
+    /// Records which repository this member expects.
+    pub fn set_repository(&self, repository: Option<RepositoryIdentity>) {
+        self.lock().repository = repository;
     }
 
     /// Records the result of a check for this member's report. `None`: it does not apply now.

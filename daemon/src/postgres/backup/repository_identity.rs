@@ -1,0 +1,26 @@
+//! The state file that records which backup repository this member uses.
+
+use cluster_core::model::member::RepositoryIdentity;
+
+use crate::postgres::{Error, Postgres, durable_file};
+
+const FILE: &str = "repository-identity.json";
+
+impl Postgres {
+    /// The recorded repository, if there is one.
+    pub fn repository_identity(&self) -> Result<Option<RepositoryIdentity>, Error> {
+        let path = self.state_path(FILE);
+        let parsed = durable_file::read(&path)?.map(|text| serde_json::from_str(&text));
+        parsed.transpose().map_err(|error| Error::File {
+            verb: "read",
+            path,
+            source: error.into(),
+        })
+    }
+
+    /// Records the repository durably.
+    pub fn store_repository_identity(&self, identity: &RepositoryIdentity) -> Result<(), Error> {
+        let text = serde_json::json!(identity).to_string();
+        durable_file::write(&self.state_path(FILE), text.as_bytes(), 0o600, self.owner())
+    }
+}
