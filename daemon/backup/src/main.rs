@@ -7,6 +7,7 @@ mod check_command;
 mod confined;
 mod copy_command;
 mod counts;
+mod external;
 mod fetch_command;
 mod key;
 mod member_flags;
@@ -66,6 +67,9 @@ enum Command {
     },
     /// Bring a file of WAL back (PostgreSQL's restore_command).
     Fetch(fetch_command::Flags),
+    /// Run the operator's archive_command or restore_command.
+    #[command(hide = true, subcommand)]
+    External(external::External),
     /// Fetch what recovery will ask for next: started by `fetch --ahead`.
     #[command(hide = true)]
     Ahead(ahead::Flags),
@@ -228,6 +232,7 @@ fn main() -> ExitCode {
                 return ExitCode::from(STOP_RECOVERY);
             }
         },
+        Command::External(command) => external::run(command),
         Command::Ahead(flags) => run(ahead::run(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Confined(flags) => match confined::become_it(&flags) {
             Ok(never) => match never {},

@@ -6,15 +6,11 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use cluster_backup::command::word;
-use cluster_backup::names::WalName;
 use cluster_backup::pgbackrest;
 use cluster_core::model::Epoch;
 use clusterd_guard::mutants::{self, Mutant};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 
 use crate::board::Board;
@@ -23,14 +19,9 @@ use crate::telemetry;
 
 use super::backlog::{Backlog, Sender};
 use super::identity::Verifier;
+use super::requests::{self, Request};
 use super::require_own;
 use super::teller::Teller;
-
-/// A name is short, and the program that sends it is ours.
-const ASK_LIMIT: Duration = Duration::from_secs(5);
-
-/// The socket's folder is looked for this often.
-const BIND_AGAIN: Duration = Duration::from_secs(1);
 
 /// `archive_command` for this socket. pgBackRest takes no backup where its name is not in it.
 pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
@@ -63,20 +54,18 @@ impl Archiver {
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
         let listener = tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => return,
-            listener = self.listen() => listener,
+            listener = requests::listen(&self.socket) => listener,
         };
         let mut backlog = Backlog::new();
         let mut failure = String::new();
         loop {
-            let stream = tokio::select! {
+            let request = tokio::select! {
                 _ = shutdown.wait_for(|stop| *stop) => return,
-                accepted = listener.accept() => match accepted {
-                    Ok((stream, _)) => stream,
-                    Err(_) => continue,
-                },
+                request = Request::accept(&listener) => request,
             };
-            // PostgreSQL has one archiver: one after the other is no loss.
-            match self.answer(stream, &mut backlog).await {
+            let outcome = self.push(&request, &mut backlog).await;
+            request.reply(&outcome).await;
+            match outcome {
                 Ok(()) => failure.clear(),
                 Err(why) => {
                     self.teller.failed(&why);
@@ -89,45 +78,8 @@ impl Archiver {
         }
     }
 
-    /// The folder may be made later than this task.
-    async fn listen(&self) -> UnixListener {
-        let mut failure = String::new();
-        loop {
-            // What an earlier daemon left; nobody listens there.
-            let _ = std::fs::remove_file(&self.socket);
-            let why = match UnixListener::bind(&self.socket) {
-                Ok(listener) => return listener,
-                Err(error) => error.to_string(),
-            };
-            if failure != why {
-                tracing::warn!(socket = %self.socket.display(), why, "nothing can be archived yet");
-            }
-            failure = why;
-            tokio::time::sleep(BIND_AGAIN).await;
-        }
-    }
-
-    async fn answer(&self, stream: UnixStream, backlog: &mut Backlog) -> Result<(), String> {
-        let (reader, mut writer) = stream.into_split();
-        let mut line = String::new();
-        let mut reader = BufReader::new(reader);
-        let asked = tokio::time::timeout(ASK_LIMIT, reader.read_line(&mut line)).await;
-        if !matches!(asked, Ok(Ok(_))) {
-            return Err("nothing was asked for".to_owned());
-        }
-        let done = self.push(line.trim(), backlog).await;
-        let text = match &done {
-            Ok(()) => "ok\n".to_owned(),
-            Err(why) => format!("error {}\n", why.replace('\n', " ")),
-        };
-        // One that does not wait for its answer asks again.
-        let _ = writer.write_all(text.as_bytes()).await;
-        done
-    }
-
-    async fn push(&self, line: &str, backlog: &mut Backlog) -> Result<(), String> {
-        let name = line.strip_prefix("push ").unwrap_or_default();
-        let name = WalName::parse(name).map_err(|error| error.to_string())?;
+    async fn push(&self, request: &Request, backlog: &mut Backlog) -> Result<(), String> {
+        let name = request.name()?;
         let sender = self.sender().await?;
         backlog.go_on_after(&name, &sender);
         if !backlog.has_sent(&name).await {

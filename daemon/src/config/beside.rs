@@ -111,3 +111,14 @@ pub struct CallbackProgram {
     /// After this it is killed with its process group.
     pub time_limit: Duration,
 }
+
+/// `archive_command` and `restore_command` from `[postgres.parameters]`. They may contain credentials.
+#[derive(Clone, Debug)]
+pub struct ExternalArchiver {
+    /// Run by the primary for each WAL file.
+    pub archive_command: Option<Secret>,
+    /// Run by a standby for WAL that the primary no longer has.
+    pub restore_command: Option<Secret>,
+    /// `clusterd-backup`, which runs them.
+    pub binary: PathBuf,
+}

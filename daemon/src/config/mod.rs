@@ -33,8 +33,8 @@ use cluster_core::model::{Addresses, ClusterName, MemberKind, MemberName, Settin
 use ipnet::IpNet;
 
 pub use beside::{
-    BackupConfig, CallbackProgram, CopyConfig, LocalPgbouncer, PgbouncerConfig, ReadRepository,
-    WebhookConfig, WebhookFormat,
+    BackupConfig, CallbackProgram, CopyConfig, ExternalArchiver, LocalPgbouncer, PgbouncerConfig,
+    ReadRepository, WebhookConfig, WebhookFormat,
 };
 use file::File;
 pub use secret::Secret;
@@ -213,6 +213,8 @@ pub struct PostgresConfig {
     pub wal_segment_mb: u32,
     /// Lines of `pg_hba.conf` for clients.
     pub hba: Vec<String>,
+    /// The operator's own archiver.
+    pub archiver: ExternalArchiver,
     /// This member's own parameters.
     pub parameters: BTreeMap<String, String>,
     /// Encryption between members.
@@ -387,6 +389,17 @@ impl Config {
             let roles = roles.into_iter().chain(owners);
             secrets.extend(roles.map(|role| role.password.expose()));
             secrets.extend(postgres.superuser_password.as_ref().map(Secret::expose));
+            let commands = [
+                &postgres.archiver.archive_command,
+                &postgres.archiver.restore_command,
+            ];
+            secrets.extend(
+                commands
+                    .into_iter()
+                    .flatten()
+                    .map(Secret::expose)
+                    .filter(|text| text.len() >= 8),
+            );
             let may_hold_one = |name: &str| {
                 let words = ["_command", "conninfo", "passphrase", "password"];
                 words.iter().any(|word| name.contains(word))

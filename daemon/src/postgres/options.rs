@@ -118,6 +118,10 @@ pub struct PostgresOptions {
     pub replication_tls: ReplicationTls,
     /// `archive_command` of every server here; none leaves archiving to nobody.
     pub archive_command: Option<String>,
+    /// Whether a promoted server submits its complete segments to the archiver again.
+    pub resubmits_wal: bool,
+    /// The beginning of a `restore_command` that runs the operator's own.
+    pub external_restore_command: Option<String>,
     /// What fetches a file of archived WAL: the beginning of a `restore_command`; none where nothing can be read.
     pub fetch_command: Option<String>,
     /// The same, of what the cluster that this one follows has archived.
@@ -174,6 +178,8 @@ impl PostgresOptions {
             app: None,
             replication_tls: ReplicationTls::default(),
             archive_command: None,
+            resubmits_wal: true,
+            external_restore_command: None,
             fetch_command: None,
             fetch_followed: None,
             parameters: BTreeMap::new(),

@@ -148,9 +148,12 @@ impl Actor {
     fn fetch_command(&self, state: &ClusterState) -> Result<String, Error> {
         let unknown =
             || Error::Unknown("what the archive is to be asked for is not known".to_owned());
+        let timeline = state.followable().ok_or_else(unknown)?.timeline;
+        if let Some(external) = &self.postgres.options().external_restore_command {
+            return Ok(format!("{external} --timeline {timeline} %f \"%p\""));
+        }
         let begin = self.postgres.options().fetch_command.as_ref();
         let (begin, database) = begin.zip(state.system_identifier).ok_or_else(unknown)?;
-        let timeline = state.followable().ok_or_else(unknown)?.timeline;
         Ok(format!(
             "{begin} --database {database} --timeline {timeline} --standby %f \"%p\""
         ))

@@ -157,11 +157,21 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
     let restoring = watch::Sender::new(None);
     let copied = watch::Sender::new(Vec::new());
     let copies = copied.subscribe();
+    let archiver = config.postgres.as_ref().map(|postgres| &postgres.archiver);
+    if archiver.is_some_and(|archiver| archiver.archive_command.is_some()) {
+        let socket = backup::external::socket(&config.state_dir);
+        built.beside.spawn(backup::external::check_epochs(
+            socket,
+            durable.clone(),
+            built.board.subscribe(),
+        ));
+    }
     let findings = Arc::new(Findings::with_archive(
         built.archive,
         audited.subscribe(),
         restoring.subscribe(),
         (reads_repository(config), backs_up_primary_only(config)),
+        archiver.is_some_and(|archiver| archiver.restore_command.is_some()),
     ));
     built.beside.spawn(readiness::watch_state_volume(
         config.state_dir.clone(),

@@ -73,10 +73,10 @@ pub(super) async fn open_postgres(
             key: postgres.replication_tls.key.clone(),
             more: postgres.replication_tls.more.clone(),
         },
-        archive_command: config.backup.as_ref().map(|it| {
-            let socket = backup::socket(&config.state_dir);
-            backup::command(&it.binary, &socket, &it.repository)
-        }),
+        archive_command: archive_command(&config),
+        // Without a way to compare, an archiver that refuses existing files would fail indefinitely.
+        resubmits_wal: config.backup.is_some() || postgres.archiver.restore_command.is_some(),
+        external_restore_command: backup::external::restore_command(&postgres.archiver),
         fetch_command: fetch_command(&config),
         fetch_followed: config.followed.as_ref().map(fetching),
         parameters: postgres.parameters.clone(),
@@ -112,6 +112,20 @@ pub(super) async fn open_postgres(
     let supervisor = Arc::new(GuardSupervisor::with_guard(guard.clone()));
     let facade = Postgres::open(options, Arc::clone(&supervisor) as Arc<_>).await?;
     Ok((facade, supervisor, guard))
+}
+
+/// A file is archived once the repository and the operator's own archiver both have it.
+fn archive_command(config: &Config) -> Option<String> {
+    let socket = backup::socket(&config.state_dir);
+    let own = config
+        .backup
+        .as_ref()
+        .map(|backup| backup::command(&backup.binary, &socket, &backup.repository));
+    let external =
+        backup::external::archive_command(&config.postgres.as_ref()?.archiver, &config.state_dir);
+    own.into_iter()
+        .chain(external)
+        .reduce(|first, second| format!("{first} && {second}"))
 }
 
 pub(super) async fn data_dir_word(

@@ -71,6 +71,7 @@ pub fn assess(situation: &Situation<'_>) -> Findings {
             "write the entries of that file here instead, and reload the old server",
         );
     }
+    archiving(situation, &mut found);
     server_itself(situation, &mut found.refused);
     match &situation.facts.standby {
         Some(standby) => {
@@ -118,6 +119,39 @@ fn parameters(situation: &Situation<'_>, found: &mut Findings) {
             // An empty value of an own extension's parameter is one, too.
             Some(_) | None => drop(found.imported.parameters.insert(name, value.clone())),
         }
+    }
+}
+
+/// A working archiver must have a successor. Its command is not imported, because imported parameters
+/// reach the other members over the network.
+fn archiving(situation: &Situation<'_>, found: &mut Findings) {
+    let is_set = |name: &str, idle: &[&str]| {
+        let mut parameters = situation.facts.parameters.iter();
+        parameters.any(|old| old.name == name && !idle.contains(&old.value.trim()))
+    };
+    let no_op = [
+        "",
+        ":",
+        "true",
+        "/bin/true",
+        "/usr/bin/true",
+        "exit 0",
+        "cd .",
+    ];
+    let archives = is_set("archive_mode", &["off"])
+        && (is_set("archive_command", &no_op) || is_set("archive_library", &[""]));
+    if !archives || situation.postgres.archiver.archive_command.is_some() {
+        return;
+    }
+    let keep = "set archive_command and restore_command in [postgres.parameters] on every member";
+    if situation.config.backup.is_some() {
+        found.warnings.push(format!("WAL will be archived only to the [backup] repository; to keep the old archiver too, {keep}"));
+    } else {
+        refuse(
+            &mut found.refused,
+            "the old server archives WAL, and archiving would stop",
+            format!("{keep}, or configure [backup]"),
+        );
     }
 }
 
@@ -245,17 +279,6 @@ fn warn(situation: &Situation<'_>, warnings: &mut Vec<String>) {
     }
     if facts.major() < 15 {
         warnings.push("on this major the restart resets the activity statistics".to_owned());
-    }
-    if value("archive_mode").is_some_and(|mode| mode != "off") {
-        let then = match &config.backup {
-            Some(_) => {
-                "it goes to the repository of [backup] after the take-over, and to no other place"
-            }
-            None => "nothing is archived after the take-over (without a table [backup])",
-        };
-        warnings.push(format!(
-            "it archives WAL, and archive_command is clusterd's: {then}"
-        ));
     }
     if let Some(names) = value("synchronous_standby_names") {
         let settings = &config.settings;

@@ -243,3 +243,22 @@ fn a_standby_that_cannot_be_proven_or_is_started_by_others_is_refused() {
     }
     assert_eq!(found.refused.len(), 3);
 }
+
+#[test]
+fn a_working_archiver_needs_a_successor() {
+    let own = "archive_command = 'wal-g wal-push %p'";
+    for (name, value, configured, refusals) in [
+        ("archive_command", "wal-g wal-push %p", "", 1),
+        ("archive_library", "basic_archive", "", 1),
+        ("archive_command", "wal-g wal-push %p", own, 0),
+        ("archive_command", "/bin/true", "", 0),
+    ] {
+        let facts = OldFacts {
+            parameters: vec![set("archive_mode", "on"), set(name, value)],
+            ..good()
+        };
+        let found = judge(&config(configured), &facts, &[]);
+        assert_eq!(found.refused.len(), refusals, "{value}: {found:?}");
+        assert!(!found.imported.parameters.contains_key(name));
+    }
+}

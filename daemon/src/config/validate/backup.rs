@@ -1,5 +1,6 @@
 //! `[backup]`.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use cluster_backup::{Options, Recipient, pgbackrest};
 
 use super::super::file::{BackupTable, CopyTable, File};
-use super::super::{BackupConfig, CopyConfig, ReadRepository};
+use super::super::{BackupConfig, CopyConfig, ExternalArchiver, ReadRepository, Secret};
 use super::Check;
 
 /// Each look is a statement, and an object when something was written.
@@ -80,6 +81,34 @@ impl Check<'_> {
             },
             binary: binary_of(Some(table)),
             copies,
+        }
+    }
+
+    /// Takes the two commands out of a member's parameters.
+    pub(super) fn external_archiver(
+        &mut self,
+        parameters: &mut BTreeMap<String, toml::Value>,
+    ) -> ExternalArchiver {
+        let mut take = |name: &str| {
+            let (_, value) = parameters
+                .extract_if(.., |key, _| key.eq_ignore_ascii_case(name))
+                .last()?;
+            let command = value
+                .as_str()
+                .map(str::trim)
+                .filter(|text| !text.is_empty() && !text.contains(['\n', '\r', '\0']));
+            if command.is_none() {
+                self.problem(
+                    &format!("postgres.parameters.{name}"),
+                    "expected a shell command on one line",
+                );
+            }
+            command.map(|command| Secret::new(command.to_owned()))
+        };
+        ExternalArchiver {
+            archive_command: take("archive_command"),
+            restore_command: take("restore_command"),
+            binary: binary_of(None),
         }
     }
 

@@ -128,7 +128,9 @@ impl Check<'_> {
         let divergent_wal_cap_bytes =
             self.bytes("postgres.divergent_wal_cap", &table.divergent_wal_cap);
         let clone_rate_kb = self.clone_rate(table.clone_rate_limit.as_deref());
-        let parameters = self.parameters("postgres.parameters", &table.parameters);
+        let mut written = table.parameters.clone();
+        let archiver = self.external_archiver(&mut written);
+        let parameters = self.parameters("postgres.parameters", &written);
         if table.listen.iter().any(|address| address.trim().is_empty()) {
             self.problem(
                 "postgres.listen",
@@ -168,6 +170,7 @@ impl Check<'_> {
             wal_segment_mb,
             hba: table.hba.clone(),
             parameters,
+            archiver,
             replication_tls: self.replication_tls(table),
             clone_in_place: table.clone_in_place,
             divergent_wal_cap_bytes,

@@ -176,7 +176,8 @@ impl Postgres {
         end: Lsn,
         segment: u64,
     ) -> Result<(), Error> {
-        if self.options().archive_command.is_none() || segment == 0 {
+        if self.options().archive_command.is_none() || !self.options().resubmits_wal || segment == 0
+        {
             return Ok(());
         }
         let wal = self.wal_directory();

@@ -56,6 +56,7 @@ pub struct Findings {
     audit: Option<watch::Receiver<Option<ArchiveAudit>>>,
     restoring: Option<watch::Receiver<Option<String>>>,
     reads_repository: bool,
+    has_restore_command: bool,
     backs_up_primary_only: bool,
     written: Notify,
 }
@@ -120,12 +121,14 @@ impl Findings {
         audit: watch::Receiver<Option<ArchiveAudit>>,
         restoring: watch::Receiver<Option<String>>,
         (reads_repository, backs_up_primary_only): (bool, bool),
+        has_restore_command: bool,
     ) -> Findings {
         Findings {
             archive,
             audit: Some(audit),
             restoring: Some(restoring),
             reads_repository,
+            has_restore_command,
             backs_up_primary_only,
             ..Findings::default()
         }
@@ -152,6 +155,7 @@ impl Findings {
             has_repository: self.archive.is_some(),
             reads_repository: self.reads_repository,
             backs_up_primary_only: self.backs_up_primary_only,
+            has_restore_command: self.has_restore_command,
             knows_catalogue: true,
             collations: inner.collations.clone(),
             restoring: self.restoring.as_ref().and_then(|it| it.borrow().clone()),
