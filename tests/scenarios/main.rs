@@ -52,6 +52,7 @@ mod recovery;
 mod reload;
 mod requests;
 mod restore;
+mod restores;
 mod runbooks;
 mod slots;
 mod snapshots;

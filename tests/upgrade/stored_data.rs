@@ -117,6 +117,10 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
     cluster.sql(primary, "INSERT INTO kept VALUES (3)")?;
     cluster.wait_archived()?;
 
+    ensure!(
+        cluster.repository().join("repository.json").exists(),
+        "the repository was not migrated"
+    );
     let restored = cluster.restore("copy", &["--latest", "--identity", &key])?;
     assert_eq!(restored.sql(ROWS)?, ["1", "2", "3"]);
     restored.remove()?;

@@ -3,6 +3,7 @@
 
 mod ahead;
 mod careless;
+mod conditional;
 mod locked;
 mod server;
 
@@ -90,7 +91,11 @@ async fn back_up(repository: &Repository, folder: &Path) -> Result<Manifest, Err
         archive.into_inner().expect("whole"),
     )
     .expect("written");
-    let facts = Manifest {
+    manifest::store(repository, facts(), folder, &["base.tar".to_owned()]).await
+}
+
+fn facts() -> Manifest {
+    Manifest {
         format: 0,
         id: "one".to_owned(),
         database: DATABASE,
@@ -105,8 +110,7 @@ async fn back_up(repository: &Repository, folder: &Path) -> Result<Manifest, Err
         key: None,
         extent: Extent::Full,
         files: Vec::new(),
-    };
-    manifest::store(repository, facts, folder, &["base.tar".to_owned()]).await
+    }
 }
 
 /// Users, their files of credentials, and a key.

@@ -55,7 +55,7 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
     };
     let http_headers = check.headers(&file.listen.headers);
     let security = check.security(&mut file.security);
-    let postgres = check.postgres_of(&mut file, kind);
+    let mut postgres = check.postgres_of(&mut file, kind);
     let own_peer = members
         .iter()
         .find(|m| m.name == name)
@@ -65,6 +65,9 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
     let bootstrap = check.bootstrap(&file.bootstrap, kind, file.backup.as_ref());
     let guard = check.guard(&file.guard, &file.state_dir);
     let backup = file.backup.as_ref().map(|table| check.backup(table));
+    if let (Some(postgres), Some(backup)) = (&mut postgres, &backup) {
+        postgres.archiver.binary.clone_from(&backup.binary);
+    }
     let followed = check.followed(&file);
     let callbacks = check.callbacks(file.callbacks.as_ref(), kind);
     let pgbouncer = file.pgbouncer.as_mut();
