@@ -237,7 +237,7 @@ impl Trial<'_> {
             ));
             return Ok(());
         }
-        let has = "SELECT count(*) FROM pg_available_extensions WHERE name = 'amcheck'";
+        let has = "SELECT count(*)::text FROM pg_available_extensions WHERE name = 'amcheck'";
         if self.ask(has).await? != "1" {
             findings.skipped.push(
                 "the extension amcheck is not installed: tables and indexes were not checked"
