@@ -51,7 +51,10 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
     cluster.wait_archived()?;
     let near = cluster.repository();
     let kept = |all: BTreeSet<String>| -> BTreeSet<String> {
-        let is_kept = |name: &String| !name.contains("/lease/") && !name.contains("/pruned/");
+        // The marker identifies one repository, so a copy does not share it.
+        let is_kept = |name: &String| {
+            name != "repository.json" && !name.contains("/lease/") && !name.contains("/pruned/")
+        };
         all.into_iter().filter(is_kept).collect()
     };
     let wanted = kept(objects(&near));

@@ -169,6 +169,9 @@ pub enum Error {
     /// The repository is absent, or is not the expected one.
     #[error("{0}")]
     WrongRepository(String),
+    /// A new repository has no marker until the primary writes it.
+    #[error("could not use the repository: the primary has not initialized it yet")]
+    NotInitialized,
     /// A thread was given up.
     #[error("{0} was given up")]
     GivenUp(&'static str),

@@ -98,6 +98,7 @@ pub async fn fetch(
                 source: object_store::Error::NotFound { .. },
                 ..
             }) if tried < TRIES => {}
+            Ok(false) if tried == 1 && repository.stanza().is_none() => {}
             other => return other,
         }
     }
