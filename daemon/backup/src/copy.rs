@@ -154,7 +154,10 @@ mod tests {
             ("7/backup/x/manifest.json", 40),
             ("7/keys/age1qqq/age1www.age", 30),
             ("7/pin/x.json", 20),
-            ("7/stream/00000001/000000010000000000000004/a.zst", 10),
+            (
+                "7/stream/00000001/000000010000000000000004/00000001-0-8-ab.zst",
+                10,
+            ),
             (
                 "7/wal/00000001/000000010000000000000003/00000001-ab.zst",
                 500,
@@ -162,7 +165,10 @@ mod tests {
         ];
         let left = [
             // Its segment is there as a whole.
-            ("7/stream/00000001/000000010000000000000003/a.zst", 10),
+            (
+                "7/stream/00000001/000000010000000000000003/00000001-0-8-ab.zst",
+                10,
+            ),
             ("7/lease/y.json", 10),
             ("8/backup/z/manifest.json", 10),
         ];

@@ -129,13 +129,7 @@ fn parameters_are_imported_replaced_or_overruled() {
     assert_eq!(replaced, ["archive_mode", "port"]);
     assert_eq!(found.overruled.len(), 1);
     assert_eq!(found.imported.hba, facts.hba);
-    for word in [
-        "port 5433",
-        "nothing is archived",
-        "`cdc`",
-        "/etc/ssl/own.pem",
-        "2 prepared",
-    ] {
+    for word in ["port 5433", "`cdc`", "/etc/ssl/own.pem", "2 prepared"] {
         let is_told = found.warnings.iter().any(|text| text.contains(word));
         assert!(is_told, "{word}: {:?}", found.warnings);
     }

@@ -288,11 +288,12 @@ fn a_held_standby_replays_before_attaching_only_if_strict_commits_need_it() {
     ] {
         let mut state = revoked();
         state.settings.mode = mode;
-        let candidate = SealReport {
-            member: name("c"),
-            ..of_line(200)
-        };
-        let sealed = vec![of_line(200), candidate];
+        let sealed = ["a", "b", "c"]
+            .map(|member| SealReport {
+                member: name(member),
+                ..of_line(200)
+            })
+            .to_vec();
         let wanted = grant(&state, "c", rule(2, 2, 1, &[named]), sealed);
         assert!(put(&mut state, wanted).is_ok());
         let (epoch, member, fork) = (Epoch(2), name("c"), Lsn(200));
