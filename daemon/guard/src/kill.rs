@@ -250,6 +250,12 @@ impl Killing {
                 && (waits_for_zombies || processes::read(*pid).is_some())
         });
         if !self.dying.is_empty() {
+            // A child that executed a command, such as archive_command, while it was being stopped is
+            // no longer recognized as PostgreSQL, and would stay stopped.
+            let survivors = self.dying.keys().filter_map(|pid| processes::read(*pid));
+            survivors
+                .filter(|process| self.dying.get(&process.pid) == Some(&process.start_time))
+                .for_each(|process| process.kill());
             return Found::Dying;
         }
         if std::mem::take(&mut self.is_quick) {
@@ -308,5 +314,41 @@ impl Killing {
             killed: u32::try_from(self.seen.len()).unwrap_or(u32::MAX),
             verified: true,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+    use std::process::Command;
+
+    use rustix::process::{Pid, Signal, kill_process};
+
+    use super::*;
+
+    #[test]
+    fn a_stopped_process_that_leaves_the_census_is_still_killed() {
+        let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
+        let own = vec![processes::read(child.id().cast_signed()).unwrap()];
+        let mut killing = Killing::begin(
+            Cause::Deadline,
+            Scope::Everything,
+            None,
+            clock::boottime_ns(),
+            None,
+        );
+        killing.strike(
+            &Census {
+                own,
+                ..Census::default()
+            },
+            None,
+        );
+        killing.strike(&Census::default(), None);
+        // Ends a survivor with another signal.
+        for signal in [Signal::TERM, Signal::CONT] {
+            kill_process(Pid::from_child(&child), signal).unwrap();
+        }
+        assert_eq!(child.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
     }
 }
