@@ -37,7 +37,7 @@ pub struct Flags {
     /// Print what would be done; touch nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Take no lease: whoever starts this holds one.
+    /// Do not take a lease; the caller holds one.
     #[arg(long, hide = true)]
     no_lease: bool,
     /// Start it, wait for the target, and print how to reach it. Not as root.

@@ -8,7 +8,7 @@ use tokio::process::Command;
 /// The number of output lines that an error repeats.
 const LINES: usize = 20;
 
-/// Runs a program to its end; given up, it is killed.
+/// Runs a command to completion, and kills it if cancelled.
 pub async fn output(command: &mut Command) -> Result<Output> {
     let program = command.as_std().get_program().to_owned();
     command.stdin(Stdio::null()).kill_on_drop(true);
@@ -16,7 +16,7 @@ pub async fn output(command: &mut Command) -> Result<Output> {
     output.with_context(|| format!("run {}", program.display()))
 }
 
-/// What a program said, one problem a line.
+/// A command's output, as one problem per line.
 pub fn lines(program: &str, said: &Output) -> Vec<String> {
     let text = [&said.stdout[..], &said.stderr[..]].concat();
     let text = String::from_utf8_lossy(&text).into_owned();
