@@ -314,7 +314,7 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
 }
 
 /// One that stands still delays a switchover by the limit and no more, and is resumed when it goes on; one whose
-/// daemon is killed in between is resumed by the next one; session pooling is refused.
+/// daemon is killed in between is resumed by the next one.
 #[test]
 fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
     let mut cluster = wanted("resumed", "2s").start()?;
@@ -371,14 +371,32 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
     goes_on(&cluster)?;
     cluster.members[third].start()?;
     cluster.wait_healthy(PATIENCE)?;
-    drop(pooler);
-
-    fs::remove_dir_all(cluster.folder.join("pgbouncer"))?;
-    let pooler = Pooler::start(&cluster, "session")?;
-    let old = cluster.wait_primary(PATIENCE)?;
-    cluster.ctl(&["switchover", "--yes"])?;
-    ensure!(log(&cluster, old).contains("pool_mode is session for database postgres"));
-    cluster.wait_healthy(PATIENCE)?;
     drop((pooler, proxy));
+    cluster.finish()
+}
+
+/// PgBouncer does not list the databases of a `*` entry while they have no connections.
+#[test]
+fn session_pooling_is_refused_whether_or_not_a_database_is_listed() -> Result<()> {
+    let cluster = wanted("session-pool", "2s").start()?;
+    let named = "[databases]\napp = host=127.0.0.1 port=5000 pool_mode=session\n";
+    for (default, databases, scope) in [
+        ("session", HAPROXY, "by default"),
+        ("transaction", named, "for database app"),
+    ] {
+        let folder = cluster.folder.join(default);
+        fs::create_dir(&folder)?;
+        let _pooler = Pooler::start_on(&cluster.clients, folder, default, databases)?;
+        wait_until("the admin console", PATIENCE, || {
+            psql(&cluster, "pgbouncer", "SHOW DATABASES").map_err(|error| format!("{error:#}"))
+        })?;
+        let old = cluster.wait_healthy(PATIENCE)?;
+        cluster.ctl(&["switchover", "--yes"])?;
+        let refusal = format!("pool_mode is session {scope}");
+        ensure!(
+            log(&cluster, old).contains(&refusal),
+            "not logged: {refusal}"
+        );
+    }
     cluster.finish()
 }

@@ -141,11 +141,18 @@ async fn refuse_session_pooling(client: &Client) -> Result<(), Error> {
             default = is_session(row.get("value"));
         }
     }
-    for row in rows(client, "SHOW DATABASES").await? {
+    let mut databases = rows(client, "SHOW DATABASES").await?;
+    databases.retain(|row| row.get("name") != Some("pgbouncer"));
+    // The databases of a `*` entry are listed only while they have connections.
+    if default && databases.is_empty() {
+        let of = "by default".to_owned();
+        return Err(Error::SessionPooling { of });
+    }
+    for row in databases {
         let name = row.get("name").unwrap_or_default();
         let own = row.get("pool_mode").filter(|mode| !mode.is_empty());
         let is_so = own.map_or(default, |mode| is_session(Some(mode)));
-        if name != "pgbouncer" && is_so {
+        if is_so {
             let of = format!("for database {name}");
             return Err(Error::SessionPooling { of });
         }
