@@ -23,6 +23,7 @@ pub mod maintenance;
 pub mod member;
 pub mod missing;
 pub mod objectives;
+pub mod page;
 pub mod parameters;
 pub mod postgres;
 pub mod recovery;
