@@ -107,6 +107,8 @@ pub enum Command {
     Status(Watch),
     /// Check that the cluster is ready for a failover, and show how to fix each problem
     Doctor,
+    /// Check every member's data for corruption (page checksums, amcheck)
+    Scrub(Scrub),
     /// What would happen if the primary died now; of a member: why it is not promotable or in sync
     Explain(Explain),
     /// What happened: epochs, requests, and why
@@ -637,6 +639,10 @@ Keys:
                  what a pruning leaves: any moment this far back, and so many backups
   rto, rpo, backup_age, verification_age
                  what is promised, as a time or off; `dr status` says what is kept
+  scrub_schedule, scrub_rate
+                 when members check their data for corruption, and how much they read per second (32MB)
+  corruption_policy
+                 alert: report and avoid a corrupt member; repair: also rebuild it from a verified one
 With --member, over what the member's config file says (empty: as the file says):
   parameters.NAME    a PostgreSQL parameter of this member; it wins over all others
   nofailover         true: never promoted
@@ -752,6 +758,23 @@ pub struct Wait {
     /// How long to wait: 30, 30s, 5min
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
+}
+
+/// `scrub`.
+#[derive(Clone, Debug, Args)]
+pub struct Scrub {
+    /// Show the latest results without starting a scrub
+    #[arg(long, conflicts_with_all = ["no_wait", "reason"])]
+    pub status: bool,
+    /// Return as soon as the request is recorded
+    #[arg(long)]
+    pub no_wait: bool,
+    /// How long to wait for the results: 30s, 5min, 2h
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
+    pub timeout: Duration,
+    /// The reason to record in the history
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
 }
 
 /// `dsn`.

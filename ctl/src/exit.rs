@@ -14,7 +14,7 @@ Exit codes:
   5  timed out: how it ended, or will end, is unknown
   6  not allowed: the token is missing or wrong; nothing changed
   7  begun and failed; the message says what is so now
-  8  doctor: a check did not pass";
+  8  doctor, scrub: a check did not pass";
 
 /// A kind of ending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,6 +15,7 @@ mod place;
 mod promotion;
 mod replication;
 mod rewind;
+mod scrub;
 mod server;
 mod slots;
 mod status;

@@ -12,6 +12,7 @@ mod by_hand;
 mod cascade;
 mod collations;
 mod copies;
+mod corruption;
 mod databases;
 mod disaster;
 mod drill;

@@ -19,6 +19,7 @@ mod query;
 pub mod requests;
 pub mod restore;
 mod sandbox;
+mod scrub;
 pub mod settings;
 pub mod snapshot;
 pub mod standby_cluster;
@@ -138,6 +139,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
         }
         Command::Status(watch) => context.show(watch, status::report).await,
         Command::Doctor => doctor::run(&context).await,
+        Command::Scrub(args) => scrub::run(&context, &args).await,
         Command::Explain(args) => {
             let member = args.member.unwrap_or_default();
             context

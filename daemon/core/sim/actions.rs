@@ -559,7 +559,8 @@ impl World {
                 self.replace_data(node, life, first_data(system));
             }
             Long::Rewind { from, .. } => match self.copy_of(node, from, &work) {
-                Some(data) => {
+                Some(mut data) => {
+                    data.is_damaged = self.is_damaged(node);
                     let life = self.new_life();
                     self.replace_data(node, life, data);
                     self.nodes[node].mind.needs_rewind = false;
@@ -600,6 +601,7 @@ impl World {
         if self.nodes[node].postgres.runs() {
             return;
         }
+        self.check_repair_source(from, request.as_ref());
         let life = self.new_life();
         self.replace_data(node, life, data);
         let durable = &mut self.nodes[node].durable;

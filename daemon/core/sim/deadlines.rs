@@ -15,7 +15,7 @@ const SEEDS: u64 = 25;
 const LEASE: Micros = 3 * SECOND;
 
 /// Runs `check` on healthy clusters in `sync` mode, with the primary and one standby as arguments.
-fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize)) {
+pub fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize)) {
     let setup = Setup {
         kind: Kind::SYNC,
         preset: Preset::Lan,
@@ -37,11 +37,11 @@ fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize)) {
 }
 
 impl World {
-    fn inject(&mut self, what: What) {
+    pub fn inject(&mut self, what: What) {
         assert!(self.strike(&Fault { what, lasts: None }) || !self.violations.is_empty());
     }
 
-    fn within(&mut self, limit: Micros, what: &str, holds: impl Fn(&World) -> bool) {
+    pub fn within(&mut self, limit: Micros, what: &str, holds: impl Fn(&World) -> bool) {
         let end = self.now + limit;
         while self.violations.is_empty() && !holds(self) {
             self.run_until(self.now + 50 * MS);
@@ -51,7 +51,7 @@ impl World {
         }
     }
 
-    fn throughout(&mut self, duration: Micros, what: &str, holds: impl Fn(&World) -> bool) {
+    pub fn throughout(&mut self, duration: Micros, what: &str, holds: impl Fn(&World) -> bool) {
         let end = self.now + duration;
         while self.violations.is_empty() && self.now < end {
             self.run_until(self.now + 50 * MS);
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    fn fails_over_within(&mut self, limit: Micros, old: usize) {
+    pub fn fails_over_within(&mut self, limit: Micros, old: usize) {
         self.within(limit, "another primary commits", |world| {
             let primary = world.open_primary();
             primary.is_some_and(|new| new != old && !world.commits_wait(new))

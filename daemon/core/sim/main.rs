@@ -15,6 +15,7 @@ mod changes;
 mod checks;
 mod chores;
 mod clocks;
+mod corruption;
 mod coverage;
 mod deadlines;
 mod faults;

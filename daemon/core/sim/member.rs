@@ -632,6 +632,7 @@ impl World {
         self.observe_seal(node, &look);
         let mut health = look.health.take().map(|it| *it).unwrap_or_default();
         self.add_health(node, &look.postgres, &mut health);
+        health.integrity = self.scrub(node, &look.postgres);
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
         let aside = self.nodes[node].durable.aside.as_ref();
         health.keeps_aside = aside.and_then(|aside| aside.whole().cloned());

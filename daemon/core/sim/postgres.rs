@@ -30,6 +30,8 @@ pub struct Data {
     pub waits_to_lower: bool,
     /// Where the newest run began and ended that recorded lower values.
     pub recorded: Option<(Lsn, Lsn)>,
+    /// A page is damaged. Streaming does not spread that; a clone does.
+    pub is_damaged: bool,
 }
 
 impl Data {
@@ -62,6 +64,7 @@ pub fn first_data(system_identifier: u64) -> Data {
         system_identifier,
         waits_to_lower: false,
         recorded: None,
+        is_damaged: false,
     }
 }
 

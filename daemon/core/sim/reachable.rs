@@ -224,6 +224,14 @@ pub const ELSEWHERE: &[(Key, &str)] = &[
     (("reason", "waiting-for-member", ""), "no rule gives it yet"),
     (("reason", "rule-withdrawn", ""), NEVER_WITHDRAWN),
     (("accepted", "Withdraw", ""), NEVER_WITHDRAWN),
+    (("rule", "corruption", ""), NEVER_CORRUPT),
+    (("reason", "data-corrupt", ""), NEVER_CORRUPT),
+    (("reason", "repair-corruption", ""), NEVER_CORRUPT),
+    (("reason", "corruption-cleared", ""), NEVER_CORRUPT),
+    (("reason", "corrupt-source", ""), NEVER_CORRUPT),
+    (("accepted", "RequestScrub", ""), NEVER_CORRUPT),
+    (("accepted", "RecordCorruption", ""), NEVER_CORRUPT),
+    (("accepted", "ClearCorruption", ""), NEVER_CORRUPT),
     (("reason", "strayed", ""), BY_HAND),
     (("action", "Quarantine", ""), BY_HAND),
     (("reason", "replay-everything", ""), NEVER_HELD),
@@ -269,4 +277,5 @@ const NEVER_WITHDRAWN: &str =
 const BY_HAND: &str = "only a promotion by hand leads to it: a case, not a schedule";
 const NEVER_HELD: &str =
     "no simulated standby is paused or delayed; rules and scenarios of real ones are";
+const NEVER_CORRUPT: &str = "pages are damaged only in the schedules of `corruption.rs`";
 const NEVER_FULL: &str = "no simulated disk is full; the rules' tests have it";

@@ -167,6 +167,8 @@ pub struct Node {
     pub lead: Lead,
     pub durable: Durable,
     pub flush_marks: cluster_core::model::flush_marks::FlushMarks,
+    /// `None` in schedules without corruption.
+    pub scrubber: Option<crate::corruption::Scrubber>,
     pub holder: Holder,
     pub mind: Mind,
     pub guard: Guard,
@@ -551,6 +553,7 @@ fn new_node(place: usize, setup: &Setup, random: &mut Random) -> Node {
         lead: Lead::new(clock.read(SECOND)),
         durable: Durable::default(),
         flush_marks: Default::default(),
+        scrubber: None,
         holder: Holder::default(),
         mind: Mind::default(),
         guard: Guard::default(),

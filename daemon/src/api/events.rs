@@ -212,7 +212,7 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
 fn who<'a>(state: &'a ClusterState, entry: &'a HistoryEntry) -> &'a str {
     let after = |mark: &str| entry.reason.split_once(mark).map(|(_, by)| by);
     let asker = match entry.what.as_str() {
-        "paused" | "resumed" | "member-removed" => Some(entry.reason.as_str()),
+        "paused" | "resumed" | "member-removed" | "scrub-requested" => Some(entry.reason.as_str()),
         "settings" | "scheduled" | "unscheduled" | "maintenance" => after(", by "),
         "replace" | "member-added" => after(" by "),
         "request" => {

@@ -16,6 +16,7 @@ pub mod peer;
 pub mod planned;
 pub mod raft;
 pub mod restores;
+mod scrubs;
 pub mod settings;
 pub mod snapshots;
 pub mod status;
@@ -410,6 +411,11 @@ async fn serve_grpc(
                 token: options.token.clone(),
             },
         ))
+        .add_service(v1::scrubs_server::ScrubsServer::new(scrubs::ScrubService {
+            asks: asks.clone(),
+            lease: Arc::clone(&parts.lease),
+            token: options.token.clone(),
+        }))
         .add_service(v1::planned_server::PlannedServer::new(
             planned::grpc::PlannedService {
                 asks: asks.clone(),

@@ -6,7 +6,7 @@ use cluster_core::model::lease::Moment;
 
 use crate::board::Board;
 
-use super::sheet::Sheet;
+use super::sheet::{Sheet, seconds};
 
 pub(super) fn checks(sheet: &mut Sheet, board: &Board, now: Moment) {
     let all = board.look(now, explain::checks);
@@ -25,4 +25,15 @@ pub(super) fn checks(sheet: &mut Sheet, board: &Board, now: Moment) {
         &["check", "member"],
         &rows.collect::<Vec<_>>(),
     );
+    let scrub = board
+        .own
+        .integrity()
+        .and_then(|report| report.last_scrub.as_ref());
+    if let Some(scrub) = scrub.filter(|scrub| scrub.error.is_none()) {
+        sheet.gauge(
+            "clusterd_scrub_time",
+            "When this member's latest scrub ended, in seconds since 1970.",
+            seconds(scrub.ended_unix_ms),
+        );
+    }
 }

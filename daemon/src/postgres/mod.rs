@@ -68,6 +68,7 @@ mod reload;
 mod rewind;
 mod rewound;
 mod roles;
+mod scrub;
 mod server;
 mod session;
 mod slots;
@@ -108,6 +109,7 @@ pub use probe::ProbeLatencies;
 pub use promote::Promotion;
 pub use rebuilt::CopyPlace;
 pub use rewind::RewindOutcome;
+pub use scrub::{ScrubControl, ScrubError};
 pub use slots::WantedSlot;
 pub use supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 pub use version::Major;
@@ -162,6 +164,8 @@ struct Inner {
     installed: Mutex<Option<(std::time::SystemTime, String)>>,
     /// One check of parameters at a time: it writes a file.
     validating: tokio::sync::Mutex<()>,
+    /// Why a backup could not read the data, until the scrubber takes it.
+    backup_read_error: Mutex<Option<String>>,
 }
 
 impl Postgres {
@@ -198,6 +202,7 @@ impl Postgres {
             trials: Mutex::default(),
             access: Mutex::default(),
             installed: Mutex::default(),
+            backup_read_error: Mutex::default(),
             validating: tokio::sync::Mutex::default(),
         };
         postgres.major = find_major(&postgres.options.bin_dir, owner).await?;

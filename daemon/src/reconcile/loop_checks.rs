@@ -34,6 +34,9 @@ impl MemberLoop {
             Reason::RewindNeedsConsent(..) => Some(format!(
                 "Copy the missing rows from {me}, then discard its data with `clusterctl reinit {me}`"
             )),
+            Reason::CorruptSource(_) => Some(format!(
+                "Repair the primary, or run `clusterctl reinit {me} --from-backup`"
+            )),
             Reason::NoRoom(_) => Some(format!("Free disk space on {me}")),
             Reason::Unusable(_) => Some(format!("Repair or replace the data directory of {me}")),
             Reason::Starting if is_slow => Some(format!(

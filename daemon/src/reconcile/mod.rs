@@ -43,6 +43,7 @@ pub mod reports;
 mod restoring;
 pub mod rule_keeper;
 mod running;
+pub mod scrubber;
 mod sealing;
 mod slots;
 mod telling;

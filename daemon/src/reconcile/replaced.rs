@@ -33,6 +33,10 @@ impl Chores {
             if is_clean || since.elapsed() < PROVEN_AFTER {
                 continue;
             }
+            // The replacement of a corrupt copy must also pass a scrub.
+            if self.findings.health().is_corrupt() {
+                continue;
+            }
             match self.postgres.discard_old(copy).await {
                 Ok(any) => {
                     is_clean = true;

@@ -32,6 +32,7 @@ use crate::reconcile::probes::{Chores, Findings};
 use crate::reconcile::readiness;
 use crate::reconcile::reports::Reports;
 use crate::reconcile::rule_keeper::{Kept, RuleKeeper};
+use crate::reconcile::scrubber::Scrubber;
 use crate::secret::ClusterSecret;
 use crate::snapshot;
 use crate::startup::Prepared;
@@ -233,9 +234,12 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
             findings: Arc::clone(&findings),
             kept: kept.clone(),
         };
+        let scrubs =
+            Box::pin(Scrubber::new(chores.clone(), durable.clone()).run(is_current.subscribe()));
         let shutdown = built.shutdown.clone();
         let start = released(hold.release.subscribe(), async move {
             chores.start();
+            tokio::spawn(scrubs);
             keeper.run(shutdown).await;
         });
         built.beside.spawn(start);

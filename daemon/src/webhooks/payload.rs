@@ -41,7 +41,7 @@ pub fn severity(event: &v1::Event) -> Severity {
         "members-missing" => Severity::Critical,
         "commits-overridden" | "waits-cancelled" | "strangers-ended" | "schedule-dropped"
         | "backup-failed" | "verify-failed" | "prune-failed" | "snapshot-failed"
-        | "snapshot-missing" | "restore-failed" => Severity::Warning,
+        | "snapshot-missing" | "restore-failed" | "corruption-found" => Severity::Warning,
         "request-ended" if event.reason.contains("failed") => Severity::Warning,
         _ => Severity::Info,
     }

@@ -11,8 +11,8 @@ use crate::model::{
 
 use super::command::{Command, Founder, Grant, Rejected, Stamp};
 use super::{
-    backup, bypass, catalogue, maintenance, members, missing, restore, rules, schedule, settings,
-    snapshot, standby_cluster,
+    backup, bypass, catalogue, integrity, maintenance, members, missing, restore, rules, schedule,
+    settings, snapshot, standby_cluster,
 };
 
 /// What an applied command did.
@@ -170,6 +170,11 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
         Command::TurnGeneration { restore } => restore::turn(state, at, restore),
         Command::ConfirmRestore { id, by } => restore::confirm(state, at, id, by),
         Command::UndoRestore { id, by } => restore::undo(state, at, id, by),
+        Command::RequestScrub { by } => Ok(integrity::request_scrub(state, at, by)),
+        Command::RecordCorruption { member, detail } => {
+            integrity::record(state, at, member, detail)
+        }
+        Command::ClearCorruption { member } => Ok(integrity::clear(state, at, member)),
     }
 }
 

@@ -399,6 +399,23 @@ pub enum Command {
         /// Who asked, and why.
         by: String,
     },
+    /// Every member checks its data for corruption.
+    RequestScrub {
+        /// Who asked, and why.
+        by: String,
+    },
+    /// A scrub has confirmed corruption.
+    RecordCorruption {
+        /// The corrupt member.
+        member: MemberName,
+        /// What was found.
+        detail: String,
+    },
+    /// A member that was corrupt has passed a scrub.
+    ClearCorruption {
+        /// The member.
+        member: MemberName,
+    },
 }
 
 /// What is to be done at a time, as it is asked for.

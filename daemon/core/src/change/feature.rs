@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::view::Seen;
-use crate::model::{ClusterState, MemberName};
+use crate::model::{ClusterState, MemberName, RecoverySetting};
 
 use super::command::{Command, Rejected};
 
@@ -12,7 +12,7 @@ const FIRST: u32 = 1;
 
 /// The feature version of this build. Increase it when `apply` accepts something new, or when the
 /// leader starts to rely on new behavior of other members.
-pub const FEATURE_VERSION: u32 = 2;
+pub const FEATURE_VERSION: u32 = 3;
 
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
@@ -20,10 +20,35 @@ pub const CLEAN_RESTART: u32 = 2;
 /// From this version on, the settings may contain `logging_collector` and `log_destination`.
 const LOG_DESTINATION: u32 = 2;
 
+/// From this version on, members scrub their data, and corruption is recorded.
+pub const INTEGRITY: u32 = 3;
+
+fn configures_integrity(settings: &[RecoverySetting]) -> bool {
+    settings.iter().any(|setting| {
+        matches!(
+            setting,
+            RecoverySetting::ScrubSchedule(_)
+                | RecoverySetting::ScrubRate(_)
+                | RecoverySetting::CorruptionPolicy(_)
+        )
+    })
+}
+
 impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::RequestScrub { .. }
+            | Command::RecordCorruption { .. }
+            | Command::ClearCorruption { .. } => INTEGRITY,
+            Command::ChangeSettings { change, .. } if configures_integrity(&change.recovery) => {
+                INTEGRITY
+            }
+            Command::Form { settings, .. } | Command::Restored { settings, .. }
+                if configures_integrity(&settings.recovery.changed()) =>
+            {
+                INTEGRITY
+            }
             Command::ChangeSettings { change, .. } if change.sets_log_destination() => {
                 LOG_DESTINATION
             }

@@ -74,6 +74,7 @@ pub(super) fn remove(
     }
     state.members.remove(name);
     state.maintenance.remove(name);
+    state.integrity.corrupt.remove(name);
     settings::put_in_force(state, at, next, by);
     note(state, at, "member-removed", Some(name), by.to_owned());
     Ok(Applied::Changed)

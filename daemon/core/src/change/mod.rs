@@ -6,6 +6,7 @@ mod bypass;
 mod catalogue;
 pub mod command;
 pub mod feature;
+mod integrity;
 pub mod invariants;
 mod maintenance;
 mod members;

@@ -122,10 +122,17 @@ fn taker(view: &ClusterView, kind: RunKind) -> Result<(MemberName, String), Stri
         let health = &report.health;
         let can = health.has_repository
             && match kind {
-                RunKind::Backup => !health.backs_up_primary_only || holder == Some(name),
+                RunKind::Backup => {
+                    !health.is_corrupt() && (!health.backs_up_primary_only || holder == Some(name))
+                }
                 RunKind::Verify | RunKind::Prune => health.reads_repository,
             };
-        can.then_some((cost, leads, name, &report.daemon_start))
+        can.then_some((
+            (health.is_corrupt(), cost),
+            leads,
+            name,
+            &report.daemon_start,
+        ))
     });
     let best = can.min();
     best.map(|(_, _, name, start)| (name.clone(), start.clone()))
@@ -136,8 +143,6 @@ fn taker(view: &ClusterView, kind: RunKind) -> Result<(MemberName, String), Stri
                     "a [backup] repository that it can read ([backup] identity)"
                 }
             };
-            format!(
-                "no member that is heard has both {what} and a PostgreSQL that can be copied now"
-            )
+            format!("no reachable member has both {what} and an intact, running PostgreSQL")
         })
 }

@@ -89,10 +89,19 @@ pub(super) fn judge_all(view: &ClusterView, mut found: Assessment) -> Assessment
             && view.state.settings.mode != Mode::Async
             && report.is_none_or(|report| !report.health.fails("sql-access"))
     };
+    // A corrupt member is the last choice, unless WAL that only it has could not be fetched.
+    let is_corrupt = |one: &Candidate| view.is_corrupt(&one.seal.member);
+    let gives_way = |one: &Candidate| {
+        let report = view.fresh(&one.seal.member);
+        let serves_wal =
+            one.seal.is_running && report.is_none_or(|report| !report.health.fails("sql-access"));
+        is_corrupt(one) && (serves_wal || view.state.settings.mode == Mode::Async)
+    };
     found.candidates.sort_by(|left, right| {
-        waits(left)
-            .cmp(&waits(right))
+        (gives_way(left), waits(left))
+            .cmp(&(gives_way(right), waits(right)))
             .then(right.position.cmp(&left.position))
+            .then(is_corrupt(left).cmp(&is_corrupt(right)))
             .then(left.is_held.cmp(&right.is_held))
             .then(right.seal.is_running.cmp(&left.seal.is_running))
             .then(right.priority.cmp(&left.priority))

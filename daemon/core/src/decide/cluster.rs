@@ -7,8 +7,9 @@ use crate::model::view::ClusterView;
 
 use super::reason::Reason;
 use super::{
-    backups, bypass, confirming, failover, give_way, health, maintenance, membership, missing,
-    requests, restore, rolling, schedules, snapshots, standby_cluster, sync_standbys, upkeep,
+    backups, bypass, confirming, corruption, failover, give_way, health, maintenance, membership,
+    missing, requests, restore, rolling, schedules, snapshots, standby_cluster, sync_standbys,
+    upkeep,
 };
 
 /// What one rule says about the cluster.
@@ -146,6 +147,10 @@ pub const RULES: &[Rule] = &[
     Rule {
         name: "writes-wait",
         judge: confirming::writes_wait,
+    },
+    Rule {
+        name: "corruption",
+        judge: corruption::judge,
     },
     Rule {
         name: "scheduled-backups",

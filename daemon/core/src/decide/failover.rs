@@ -267,7 +267,9 @@ fn must_wait_for_seals(
     let accepts_stopped = !give_way::prefers_running(view);
     let has_it_all = former_end.is_some_and(|end| {
         found.candidates.iter().any(|candidate| {
-            candidate.position >= end && (candidate.seal.is_running || accepts_stopped)
+            candidate.position >= end
+                && (candidate.seal.is_running || accepts_stopped)
+                && !view.is_corrupt(&candidate.seal.member)
         }) && wanted_target(view).is_none_or(|wanted| {
             found
                 .candidates
@@ -338,7 +340,7 @@ fn prefer(view: &ClusterView, found: &mut Assessment, wanted: Option<&MemberName
     let will_do = |position: Position| {
         let is_near = position.epoch == best.epoch
             && best.end.0.saturating_sub(position.end.0) <= requests::SWITCHOVER_LAG;
-        position == best || can_fetch && is_near
+        position >= best || can_fetch && is_near
     };
     if let Some(place) = found
         .candidates

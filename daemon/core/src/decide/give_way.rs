@@ -41,6 +41,8 @@ pub fn promotion_stalled(view: &ClusterView) -> Verdict {
         (seal.member == reign.holder).then_some(NOT_IN_TIME)
     });
     let next = others.as_ref().and_then(|others| others.candidates.first());
+    let is_last_resort = age >= LONG_LIMIT || !report.not_promotable.is_empty();
+    let next = next.filter(|next| is_last_resort || !view.is_corrupt(&next.seal.member));
     if !next.is_some_and(|next| next.seal.is_running && !next.is_held) {
         return Verdict::Pass;
     }
@@ -95,10 +97,17 @@ pub(super) fn prefers_running(view: &ClusterView) -> bool {
 pub(super) fn without_unfit(view: &ClusterView, all: &Assessment) -> Option<Assessment> {
     let holder = &view.state.own_reign()?.holder;
     let unfit = |seal: &SealReport| holder_is_unfit(view).filter(|_| seal.member == *holder);
+    // Crash recovery of an intact copy is better than promoting a corrupt one.
+    let is_ready = |seal: &SealReport| {
+        seal.is_running
+            && !view.is_corrupt(&seal.member)
+            && view.state.never_promoted(&seal.member).is_none()
+    };
     let recovering = |seal: &SealReport| {
         let report = view.fresh(&seal.member);
         let is_failing = report.is_some_and(|report| !report.not_promotable.is_empty());
-        (!seal.is_running && (is_failing || prefers_running(view)))
+        let has_better = view.is_corrupt(&seal.member) || all.sealed.iter().any(is_ready);
+        (!seal.is_running && (is_failing || prefers_running(view) && has_better))
             .then_some("has not finished recovery")
     };
     without(view, all, |seal| unfit(seal).or_else(|| recovering(seal)))

@@ -10,6 +10,7 @@ pub mod candidate;
 pub mod cascade;
 pub mod cluster;
 pub mod confirming;
+pub mod corruption;
 pub mod explain;
 pub mod failover;
 pub mod fencing;

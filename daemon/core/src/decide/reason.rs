@@ -42,6 +42,14 @@ pub enum Reason {
     BackupWaits(String),
     /// Who takes a backup is not heard any more.
     BackupVoid(MemberName),
+    /// A member's data is corrupt: the member, and the finding or the next step.
+    DataCorrupt(String),
+    /// A switchover or reinit repairs this member.
+    RepairCorruption(MemberName),
+    /// This member was corrupt and has passed a scrub.
+    CorruptionCleared(MemberName),
+    /// A clone is needed, and this member, the only source, is corrupt.
+    CorruptSource(MemberName),
     /// Commits of this primary did not wait as the mode promises.
     CommitsBypassed(MemberName),
     /// A promotion waits for these members: it is written down since when.
@@ -314,6 +322,22 @@ pub const ALL: &[(&str, &str)] = &[
     (
         "backup-void",
         "The member that takes, verifies or prunes backups by schedule has not been heard for half a minute; that is recorded as failed and tried again.",
+    ),
+    (
+        "data-corrupt",
+        "Corruption is suspected or confirmed in a member's data directory.",
+    ),
+    (
+        "repair-corruption",
+        "The named member is corrupt. It is rebuilt from a verified primary, after a switchover if necessary.",
+    ),
+    (
+        "corruption-cleared",
+        "The named member was corrupt and has now passed a complete scrub.",
+    ),
+    (
+        "corrupt-source",
+        "This member needs a clone, but the primary is corrupt and no intact standby is available.",
     ),
     (
         "commits-bypassed",
@@ -692,6 +716,10 @@ impl Reason {
             Reason::BackupDue(_) => "backup-due",
             Reason::BackupWaits(_) => "backup-waits",
             Reason::BackupVoid(_) => "backup-void",
+            Reason::DataCorrupt(_) => "data-corrupt",
+            Reason::RepairCorruption(_) => "repair-corruption",
+            Reason::CorruptionCleared(_) => "corruption-cleared",
+            Reason::CorruptSource(_) => "corrupt-source",
             Reason::CommitsBypassed(_) => "commits-bypassed",
             Reason::TellsMissing(_) => "tells-missing",
             Reason::RestoreTurns(_) => "restore-turns",
@@ -818,6 +846,9 @@ impl Reason {
             | Reason::SnapshotVoid(member)
             | Reason::BackupDue(member)
             | Reason::BackupVoid(member)
+            | Reason::RepairCorruption(member)
+            | Reason::CorruptionCleared(member)
+            | Reason::CorruptSource(member)
             | Reason::CommitsBypassed(member)
             | Reason::RestoreVoid(member)
             | Reason::Chosen(member)
@@ -885,6 +916,7 @@ impl Reason {
             | Reason::StopToLower(text)
             | Reason::ParametersTakenBack(text)
             | Reason::BackupWaits(text)
+            | Reason::DataCorrupt(text)
             | Reason::RestoreTurns(text)
             | Reason::Unusable(text) => text.clone(),
             Reason::Revoked(epoch)

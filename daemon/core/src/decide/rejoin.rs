@@ -105,7 +105,9 @@ fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
             Some(act(Action::Reload { request: id }, Reason::OnRequest(text)))
         }
         RequestKind::Reinit { .. } if may_copy(view, reign) => {
+            // Without a source the old copy keeps following the primary.
             Some(room::clone(view, reign, Some(id), text))
+                .filter(|verdict| !matches!(verdict.reason, Reason::CorruptSource(_)))
         }
         RequestKind::Restart { .. }
         | RequestKind::Reinit { .. }

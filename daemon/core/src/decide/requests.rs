@@ -134,6 +134,14 @@ pub fn switchover_target(
     view: &ClusterView,
     wanted: Option<&MemberName>,
 ) -> Result<MemberName, String> {
+    best_target(view, |name| wanted.is_none_or(|wanted| wanted == name))
+}
+
+/// The best eligible standby that can take over now. A corrupt one is the last choice.
+pub(super) fn best_target(
+    view: &ClusterView,
+    is_eligible: impl Fn(&MemberName) -> bool,
+) -> Result<MemberName, String> {
     let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
         return Err("there is no activated primary to switch over from".to_owned());
     };
@@ -144,11 +152,11 @@ pub fn switchover_target(
         .databases()
         .filter(|(name, _)| **name != reign.holder)
     {
-        if wanted.is_some_and(|wanted| wanted != name) {
+        if !is_eligible(name) {
             continue;
         }
         match may_take_over(view, reign, name) {
-            Ok(rank) => ready.push((rank, name.clone())),
+            Ok(rank) => ready.push(((!view.is_corrupt(name), rank), name.clone())),
             Err(why) => refused.push(format!("{name} {why}")),
         }
     }

@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use crate::model::view::{MemberView, NoRoom, Seen};
-use crate::model::{ClusterState, MemberName, PostgresStatus, Reign, RequestId, RequestKind};
+use crate::model::{
+    ClusterState, MemberName, MemberReport, PostgresStatus, Reign, Request, RequestId, RequestKind,
+};
 
 use super::member::{Action, MemberVerdict, act, idle};
 use super::reason::Reason;
@@ -19,6 +21,23 @@ pub fn clone(
     why: String,
 ) -> MemberVerdict {
     let is_primary_asked = is_primary_asked(view, request.as_ref());
+    let asked = request.as_ref().and_then(|id| view.state.requests.get(id));
+    let is_repair = asked.is_some_and(Request::is_repair);
+    let is_from_backup = asked.is_some_and(|asked| {
+        matches!(
+            asked.kind,
+            RequestKind::Reinit {
+                from_backup: true,
+                ..
+            }
+        )
+    });
+    let primary = view.reports.get(&reign.holder).map(|seen| &seen.report);
+    let avoids_primary = primary.is_some_and(|report| report.health.is_corrupt());
+    // An operator who names the source overrides this.
+    let refuses_primary = primary.is_some_and(MemberReport::is_confirmed_corrupt)
+        && !is_from_backup
+        && (is_repair || !is_primary_asked);
     let clone = |from: MemberName, in_place| Action::Clone {
         from,
         epoch: reign.epoch,
@@ -26,17 +45,24 @@ pub fn clone(
         in_place,
     };
     let Some(room) = view.no_room else {
-        let is_tagged = |name: &MemberName, seen: &Seen| {
-            view.state.tags_in_force(name, &seen.report.tags).clonefrom
+        let is_eligible = |name: &MemberName, seen: &Seen| {
+            let is_preferred =
+                avoids_primary || view.state.tags_in_force(name, &seen.report.tags).clonefrom;
+            refuses_primary || is_preferred && Some(name) != view.spent_donor
         };
-        let donor = donor(view, reign, is_tagged).filter(|_| !is_primary_asked);
+        let donor = donor(view, reign, is_eligible).filter(|_| !is_primary_asked);
+        if donor.is_none() && refuses_primary {
+            return idle(Reason::CorruptSource(reign.holder.clone()));
+        }
         let from = donor.unwrap_or(&reign.holder).clone();
         return act(clone(from.clone(), None), Reason::Clone(from, why));
     };
     // Whoever removes its old copy relies on nobody but the holder.
     let from = reign.holder.clone();
     let space = format!("needs {} bytes, has {}", room.needs_bytes, room.has_bytes);
-    match must_stay(view, reign, room) {
+    let corruption = (is_repair || avoids_primary)
+        .then(|| "the old copy is kept because corruption was found".to_owned());
+    match must_stay(view, reign, room).or(corruption) {
         Some(why) => idle(Reason::NoRoom(format!("{space}; {why}"))),
         None => act(
             clone(from.clone(), Some(room.needs_bytes)),
@@ -51,7 +77,7 @@ pub(super) fn from_standby(view: &MemberView, mut verdict: MemberVerdict) -> Mem
         && let Reason::Clone(shown, _) = &mut verdict.reason
         && !is_primary_asked(view, request.as_ref())
         && let Some(reign) = view.state.followable()
-        && let Some(standby) = donor(view, reign, |_, _| true)
+        && let Some(standby) = donor(view, reign, |name, _| Some(name) != view.spent_donor)
     {
         from.clone_from(standby);
         shown.clone_from(standby);
@@ -105,8 +131,8 @@ fn donor<'a>(
     let fits = |(name, seen): &(&'a MemberName, &Seen)| {
         *name != view.me
             && **name != reign.holder
-            && Some(*name) != view.spent_donor
             && is_eligible(name, seen)
+            && !seen.report.health.is_corrupt()
             && !view.state.maintenance.contains_key(*name)
             && seen.age <= (view.times.renew * 4).max(Duration::from_millis(600))
             && follows(seen, reign)
@@ -139,7 +165,10 @@ fn must_stay(view: &MemberView, reign: &Reign, room: &NoRoom) -> Option<String> 
     }
     // With the primary alone there would be one good copy, and one disk from none.
     let streams = |(name, seen): (&MemberName, &Seen)| {
-        name != view.me && *name != reign.holder && follows(seen, reign)
+        name != view.me
+            && *name != reign.holder
+            && follows(seen, reign)
+            && !seen.report.health.is_corrupt()
     };
     (!view.reports.iter().any(streams))
         .then(|| "no other standby streams: it would leave one good copy".to_owned())
@@ -152,7 +181,7 @@ fn is_primary(view: &MemberView, reign: &Reign) -> bool {
     })
 }
 
-fn follows(seen: &Seen, reign: &Reign) -> bool {
+pub(super) fn follows(seen: &Seen, reign: &Reign) -> bool {
     let PostgresStatus::Standby(standby) = &seen.report.postgres else {
         return false;
     };

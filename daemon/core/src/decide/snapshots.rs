@@ -44,13 +44,14 @@ pub fn taker(view: &ClusterView, wanted: Option<&MemberName>) -> Result<MemberNa
     if view.state.followable().is_none() {
         return Err("there is no primary: what a snapshot would hold is not settled".to_owned());
     }
-    let rank = |name: &MemberName| copying_costs(view, name);
+    let rank = |name: &MemberName| copying_costs(view, name).filter(|_| !view.is_corrupt(name));
     if let Some(name) = wanted {
         if !view.state.members.contains_key(name) {
             return Err(format!("{name} is no member"));
         }
         return match rank(name) {
             Some(_) => Ok(name.clone()),
+            None if view.is_corrupt(name) => Err(format!("the data of {name} is corrupt")),
             None => Err(format!(
                 "{name} is neither the primary nor a standby that streams from it"
             )),

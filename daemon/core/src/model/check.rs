@@ -9,6 +9,9 @@ use super::lease::Preset;
 /// Name of the check of the volume that holds `state_dir`.
 pub const STATE_VOLUME: &str = "state-volume";
 
+/// Name of the check that fails while a member's data is corrupt.
+pub const DATA_INTEGRITY: &str = "data-integrity";
+
 /// Longest message in a report, in bytes. Reports are sent several times a second.
 const MAX_MESSAGE_BYTES: usize = 600;
 

@@ -11,6 +11,7 @@ use super::confirmation::SyncReport;
 use super::epoch::Epoch;
 use super::flush_marks::FlushMarks;
 use super::ids::{Incarnation, MemberName, NodeId, RequestId};
+use super::integrity::IntegrityReport;
 use super::lsn::Lsn;
 use super::parameters::NEEDED_BY_RECOVERY;
 use super::postgres::PostgresStatus;
@@ -222,6 +223,9 @@ pub struct Health {
     /// Its config file has a `restore_command`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_restore_command: bool,
+    /// What is known about corruption in its data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub integrity: Option<Box<IntegrityReport>>,
 }
 
 /// A backup repository and the identifier in its marker.
@@ -234,6 +238,12 @@ pub struct RepositoryIdentity {
 }
 
 impl Health {
+    /// Whether corruption is suspected or confirmed.
+    pub fn is_corrupt(&self) -> bool {
+        let integrity = self.integrity.as_ref();
+        integrity.is_some_and(|integrity| integrity.damage.is_some())
+    }
+
     /// Whether a standby on this member can fetch archived WAL.
     pub fn reads_archive(&self) -> bool {
         self.reads_repository || self.has_restore_command
@@ -258,6 +268,18 @@ pub struct Pending {
 }
 
 impl MemberReport {
+    /// The scrub results, if they describe the current data directory.
+    pub fn integrity(&self) -> Option<&IntegrityReport> {
+        let integrity = self.health.integrity.as_deref();
+        integrity.filter(|integrity| integrity.incarnation == self.incarnation)
+    }
+
+    /// Whether a scrub has found corruption in the current data directory.
+    pub fn is_confirmed_corrupt(&self) -> bool {
+        self.integrity()
+            .is_some_and(IntegrityReport::is_confirmed_corrupt)
+    }
+
     /// What takes effect with the next start of the server that runs here; nothing when none does, or when
     /// that is not known yet.
     pub fn pending_restart(&self) -> &[PendingRestart] {

@@ -16,6 +16,7 @@ pub mod delayed;
 pub mod epoch;
 pub mod flush_marks;
 pub mod ids;
+pub mod integrity;
 pub mod lease;
 pub mod ledger;
 pub mod lsn;

@@ -7,12 +7,18 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::integrity::CorruptionPolicy;
 use super::recurrence::Recurrence;
 use super::units;
 
 /// More backups that build on one another are not allowed. Judgement: a restore reads each, and one that is damaged
 /// spoils all after it.
 pub const INCREMENTALS: u32 = 100;
+
+/// The default of `scrub_rate`, in bytes per second: a terabyte in about nine hours.
+const SCRUB_RATE: u64 = 32 << 20;
+/// The minimum of `scrub_rate`.
+const MIN_SCRUB_RATE: u64 = 1 << 20;
 
 /// How far a scheduled verification goes; each level includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +68,7 @@ impl FromStr for VerifyLevel {
 #[serde(deny_unknown_fields, default)]
 pub struct RecoverySettings {
     /// So many backups after a full one hold only what changed since the one before. Default 0: each is full.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub incrementals: u32,
     /// When the newest backup is verified. Default: never.
     pub verify_schedule: Recurrence,
@@ -84,6 +90,15 @@ pub struct RecoverySettings {
     pub backup_age_ms: Option<u64>,
     /// The newest verification that was successful is at most so old.
     pub verification_age_ms: Option<u64>,
+    /// When each member checks its data for corruption. Default: never.
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    pub scrub_schedule: Recurrence,
+    /// The most that a scrub reads, in bytes per second.
+    #[serde(skip_serializing_if = "is_default_scrub_rate")]
+    pub scrub_rate: u64,
+    /// What happens to a corrupt member.
+    #[serde(skip_serializing_if = "is_default")]
+    pub corruption_policy: CorruptionPolicy,
 }
 
 impl Default for RecoverySettings {
@@ -100,6 +115,9 @@ impl Default for RecoverySettings {
             rpo_ms: None,
             backup_age_ms: None,
             verification_age_ms: None,
+            scrub_schedule: Recurrence::Off,
+            scrub_rate: SCRUB_RATE,
+            corruption_policy: CorruptionPolicy::default(),
         }
     }
 }
@@ -120,6 +138,9 @@ pub enum RecoverySetting {
     RpoMs(Option<u64>),
     BackupAgeMs(Option<u64>),
     VerificationAgeMs(Option<u64>),
+    ScrubSchedule(Recurrence),
+    ScrubRate(u64),
+    CorruptionPolicy(CorruptionPolicy),
 }
 
 impl RecoverySettings {
@@ -143,6 +164,9 @@ impl RecoverySettings {
             One::RpoMs(self.rpo_ms),
             One::BackupAgeMs(self.backup_age_ms),
             One::VerificationAgeMs(self.verification_age_ms),
+            One::ScrubSchedule(self.scrub_schedule.clone()),
+            One::ScrubRate(self.scrub_rate),
+            One::CorruptionPolicy(self.corruption_policy),
         ]
     }
 
@@ -170,6 +194,9 @@ impl RecoverySettings {
             One::RpoMs(ms) => self.rpo_ms = *ms,
             One::BackupAgeMs(ms) => self.backup_age_ms = *ms,
             One::VerificationAgeMs(ms) => self.verification_age_ms = *ms,
+            One::ScrubSchedule(schedule) => self.scrub_schedule = schedule.clone(),
+            One::ScrubRate(rate) => self.scrub_rate = *rate,
+            One::CorruptionPolicy(policy) => self.corruption_policy = *policy,
         }
     }
 
@@ -181,6 +208,10 @@ impl RecoverySettings {
         }
         if self.verify_timeout_ms == 0 {
             found.push("verify_timeout: no time at all (at least 1ms)".to_owned());
+        }
+        if self.scrub_rate < MIN_SCRUB_RATE {
+            let minimum = units::show_bytes(MIN_SCRUB_RATE);
+            found.push(format!("scrub_rate: too low (at least {minimum})"));
         }
         for one in self.all() {
             use RecoverySetting as One;
@@ -206,7 +237,10 @@ impl RecoverySettings {
                 | One::RtoMs(_)
                 | One::RpoMs(_)
                 | One::BackupAgeMs(_)
-                | One::VerificationAgeMs(_) => {}
+                | One::VerificationAgeMs(_)
+                | One::ScrubSchedule(_)
+                | One::ScrubRate(_)
+                | One::CorruptionPolicy(_) => {}
             }
         }
         found
@@ -241,6 +275,9 @@ impl RecoverySetting {
             One::RpoMs(_) => objective(value).map(One::RpoMs),
             One::BackupAgeMs(_) => objective(value).map(One::BackupAgeMs),
             One::VerificationAgeMs(_) => objective(value).map(One::VerificationAgeMs),
+            One::ScrubSchedule(_) => value.parse().map(One::ScrubSchedule),
+            One::ScrubRate(_) => units::bytes(value.trim_end_matches("/s")).map(One::ScrubRate),
+            One::CorruptionPolicy(_) => value.parse().map(One::CorruptionPolicy),
         })
     }
 
@@ -259,6 +296,9 @@ impl RecoverySetting {
             One::RpoMs(_) => "rpo",
             One::BackupAgeMs(_) => "backup_age",
             One::VerificationAgeMs(_) => "verification_age",
+            One::ScrubSchedule(_) => "scrub_schedule",
+            One::ScrubRate(_) => "scrub_rate",
+            One::CorruptionPolicy(_) => "corruption_policy",
         }
     }
 }
@@ -269,7 +309,11 @@ impl fmt::Display for RecoverySetting {
         use RecoverySetting as One;
         let show = |ms: &u64| units::show_duration(Duration::from_millis(*ms));
         match self {
-            One::VerifySchedule(schedule) | One::PruneSchedule(schedule) => schedule.fmt(f),
+            One::VerifySchedule(schedule)
+            | One::PruneSchedule(schedule)
+            | One::ScrubSchedule(schedule) => schedule.fmt(f),
+            One::ScrubRate(rate) => f.write_str(&units::show_bytes(*rate)),
+            One::CorruptionPolicy(policy) => policy.fmt(f),
             One::VerifyLevel(level) => f.write_str(level.word()),
             One::VerifyTimeoutMs(ms) | One::KeepWindowMs(ms) => f.write_str(&show(ms)),
             One::Incrementals(count) | One::KeepAtLeast(count) => count.fmt(f),
@@ -283,8 +327,12 @@ impl fmt::Display for RecoverySetting {
     }
 }
 
-fn is_zero(count: &u32) -> bool {
-    *count == 0
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn is_default_scrub_rate(rate: &u64) -> bool {
+    *rate == SCRUB_RATE
 }
 
 fn milliseconds(value: &str) -> Result<u64, String> {

@@ -168,6 +168,14 @@ pub struct Request {
 }
 
 impl Request {
+    /// The actor of the requests that repair corruption.
+    pub const BY_REPAIR: &'static str = "corruption_policy";
+
+    /// Whether the leader made this request to repair corruption.
+    pub fn is_repair(&self) -> bool {
+        self.by == Self::BY_REPAIR
+    }
+
     /// Whether it still waits for something.
     pub fn is_open(&self) -> bool {
         !matches!(self.step, Step::Ended(_))

@@ -13,6 +13,7 @@ use super::catalogue::CataloguedBackup;
 use super::delayed;
 use super::epoch::{Epoch, Generation};
 use super::ids::{ClusterId, ClusterName, Incarnation, MemberName, NodeId, RequestId, RuleId};
+use super::integrity::IntegrityState;
 use super::ledger::Ledger;
 use super::lsn::Lsn;
 use super::maintenance::Maintenance;
@@ -218,6 +219,9 @@ pub struct ClusterState {
     /// Which WAL is of this generation; none: all that the ledger knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trunk: Option<Trunk>,
+    /// Scrub requests and confirmed corruption.
+    #[serde(default, skip_serializing_if = "IntegrityState::is_empty")]
+    pub integrity: IntegrityState,
 }
 
 impl ClusterState {

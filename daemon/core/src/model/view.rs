@@ -95,6 +95,12 @@ impl<'a> ClusterView<'a> {
         (self.times.renew * 4).max(Duration::from_millis(600))
     }
 
+    /// Whether the member's latest report shows suspected or confirmed corruption.
+    pub fn is_corrupt(&self, member: &MemberName) -> bool {
+        let seen = self.reports.get(member);
+        seen.is_some_and(|seen| seen.report.health.is_corrupt())
+    }
+
     /// The newest report of a member, if it is fresh.
     pub fn fresh(&self, member: &MemberName) -> Option<&MemberReport> {
         self.reports

@@ -165,6 +165,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::FailRestore { .. }
         | Command::ConfirmRestore { .. }
         | Command::UndoRestore { .. }
+        | Command::RequestScrub { .. }
         | Command::SetPreset { .. } => true,
         Command::Form { .. }
         | Command::Noop { .. }
@@ -182,6 +183,8 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::BeginBackup { .. }
         | Command::TurnGeneration { .. }
         | Command::TellBypass(_)
+        | Command::RecordCorruption { .. }
+        | Command::ClearCorruption { .. }
         | Command::TellMissing(..)
         | Command::LeadStandbys { .. }
         | Command::BeginOn { .. }

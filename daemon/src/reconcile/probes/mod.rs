@@ -10,6 +10,7 @@ use std::time::Duration;
 use cluster_core::decide::slots::WalRoom;
 use cluster_core::model::check::CheckResult;
 use cluster_core::model::collations::{Collations, OfPrimary};
+use cluster_core::model::integrity::IntegrityReport;
 use cluster_core::model::lease::Moment;
 use cluster_core::model::member::{
     ArchiveReport, Health, Pending, Probe, Refusal, RepositoryIdentity,
@@ -77,6 +78,7 @@ struct Inner {
     of_primary: Option<OfPrimary>,
     checks: BTreeMap<String, CheckResult>,
     repository: Option<RepositoryIdentity>,
+    integrity: Option<Box<IntegrityReport>>,
 }
 
 #[derive(Default)]
@@ -160,6 +162,7 @@ impl Findings {
             collations: inner.collations.clone(),
             restoring: self.restoring.as_ref().and_then(|it| it.borrow().clone()),
             repository: inner.repository.clone(),
+            integrity: inner.integrity.clone(),
             checks: inner.checks.clone(),
             ..Health::default()
         }
@@ -184,6 +187,10 @@ impl Findings {
             (Some(_), None) => tracing::info!(check = name, "check no longer fails"),
             (None, None) | (Some(_), Some(_)) => {}
         }
+    }
+
+    pub(super) fn set_integrity(&self, report: IntegrityReport) {
+        self.lock().integrity = Some(Box::new(report));
     }
 
     pub(super) fn set_pending(&self, found: Option<Pending>) {

@@ -2,7 +2,8 @@
 //! They are shown to operators; no decision depends on them.
 
 use crate::decide::confirming::confirming;
-use crate::model::check::{Problem, STATE_VOLUME};
+use crate::decide::corruption;
+use crate::model::check::{DATA_INTEGRITY, Problem, STATE_VOLUME};
 use crate::model::view::ClusterView;
 use crate::model::{MemberKind, MemberName, MemberReport, PostgresStatus};
 
@@ -215,6 +216,7 @@ fn of_member<'a>(
     if kind == MemberKind::Database {
         found.push(("postgres", postgres(view, report)));
         found.extend(data_volume(report).map(|outcome| ("data-volume", outcome)));
+        found.extend(data_integrity(view, report).map(|outcome| (DATA_INTEGRITY, outcome)));
     }
     for (name, result) in &report.health.checks {
         let problem = result.problem().cloned();
@@ -259,6 +261,19 @@ fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
             fault(view, &report.member, problem(message, remedy))
         }
     }
+}
+
+/// `None` unless there is evidence of corruption, or a complete scrub without any.
+fn data_integrity(view: &ClusterView, report: &MemberReport) -> Option<Outcome> {
+    let integrity = report.health.integrity.as_ref()?;
+    let Some(damage) = &integrity.damage else {
+        return integrity.is_verified_since(0).then_some(Outcome::Passed);
+    };
+    let state = if damage.is_confirmed { "is" } else { "may be" };
+    Some(Outcome::Failed(problem(
+        format!("data {state} corrupt: {}", damage.detail),
+        corruption::remedy(view, &report.member),
+    )))
 }
 
 /// `None` until the volumes have been probed.

@@ -1,0 +1,42 @@
+//! Records scrub requests and confirmed corruption.
+
+use crate::model::{ClusterState, MemberName};
+
+use super::apply::{Applied, At, note, with_a_server};
+use super::command::Rejected;
+
+pub(super) fn request_scrub(state: &mut ClusterState, at: At, by: &str) -> Applied {
+    state.integrity.requested = Some(at.index);
+    note(state, at, "scrub-requested", None, by.to_owned());
+    Applied::Changed
+}
+
+pub(super) fn record(
+    state: &mut ClusterState,
+    at: At,
+    member: &MemberName,
+    detail: &str,
+) -> Result<Applied, Rejected> {
+    with_a_server(state, member)?;
+    if state.integrity.corrupt.contains_key(member) {
+        return Ok(Applied::Unchanged);
+    }
+    state.integrity.corrupt.insert(member.clone(), at.index);
+    note(
+        state,
+        at,
+        "corruption-found",
+        Some(member),
+        detail.to_owned(),
+    );
+    Ok(Applied::Changed)
+}
+
+pub(super) fn clear(state: &mut ClusterState, at: At, member: &MemberName) -> Applied {
+    if state.integrity.corrupt.remove(member).is_none() {
+        return Applied::Unchanged;
+    }
+    let reason = "a complete scrub found no damage".to_owned();
+    note(state, at, "corruption-cleared", Some(member), reason);
+    Applied::Changed
+}

@@ -1,0 +1,271 @@
+//! Checks each database for missing relation files, and runs amcheck where it is installed.
+//!
+//! pg_amcheck has no rate limit, and its locks would hold up DDL and WAL replay.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_postgres::Row;
+use tokio_postgres::error::SqlState;
+
+use super::{Error, QUERY_LIMIT, Run, ScrubError};
+use crate::postgres::Postgres;
+use crate::postgres::session::{Session, Text};
+use crate::postgres::sql::OWN_PID;
+
+/// An index is checked in one statement.
+const STATEMENT_LIMIT: Duration = Duration::from_secs(6 * 3600);
+/// The part of a table that one statement checks.
+const HEAP_BLOCKS: u64 = 1024;
+/// DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave.
+const SESSION_LIFETIME: Duration = Duration::from_secs(1);
+/// How often a running check looks for sessions that wait for it.
+const YIELD_CHECK_EVERY: Duration = Duration::from_millis(250);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A relation that stays locked for this long fails the scrub.
+const BUSY_LIMIT: Duration = Duration::from_secs(600);
+
+const DATABASES: &str =
+    "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid";
+
+const MISSING_FILE: &str = "\
+SELECT format('file %s of relation %s is missing', path, oid::regclass) \
+FROM pg_class, pg_relation_filepath(oid) path \
+WHERE relpersistence = 'p' AND path IS NOT NULL AND (pg_stat_file(path, true)).size IS NULL \
+ORDER BY oid LIMIT 1";
+
+/// The schema of amcheck, and whether it has `verify_heapam`.
+const AMCHECK: &str = "\
+SELECT extnamespace::regnamespace::text, extversion NOT IN ('1.0', '1.1', '1.2') \
+FROM pg_extension WHERE extname = 'amcheck'";
+
+/// Permanent heap tables and valid B-tree indexes.
+const RELATIONS: &str = "\
+SELECT c.oid, c.oid::regclass::text, relkind = 'i' \
+FROM pg_class c JOIN pg_am a ON a.oid = relam LEFT JOIN pg_index ON indexrelid = c.oid \
+WHERE relpersistence = 'p' AND (relkind IN ('r', 'm', 't') AND amname = 'heap' \
+  OR relkind = 'i' AND amname = 'btree' AND indisvalid AND indisready AND indislive) ORDER BY 1";
+
+/// Terminates backend `$1` if a session or WAL replay waits for its locks or for its database.
+const YIELD: &str = "\
+SELECT pg_terminate_backend(own.pid) FROM pg_stat_get_activity($1) own WHERE EXISTS (SELECT FROM pg_locks l \
+  WHERE NOT l.granted AND own.pid = ANY(pg_blocking_pids(l.pid)) \
+  OR l.classid = 'pg_database'::regclass AND l.objid = own.datid AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
+
+impl Run<'_> {
+    pub(super) async fn check_relations(&mut self) -> Result<(), ScrubError> {
+        let names = self
+            .postgres
+            .session()
+            .await?
+            .query(QUERY_LIMIT, DATABASES, &[])
+            .await?;
+        let mut result = Ok(());
+        for row in names {
+            let mut database = Database {
+                postgres: self.postgres,
+                name: text(&row, 0),
+                session: None,
+            };
+            self.coverage.databases += 1;
+            let checked = self.check_database(&mut database).await;
+            match checked.map_err(|error| within(error, "database", &database.name)) {
+                corrupt @ Err(ScrubError::Corrupt(_)) => return corrupt,
+                // One inaccessible database must not hide damage in the others.
+                other => result = result.and(other),
+            }
+        }
+        result
+    }
+
+    async fn check_database(&mut self, database: &mut Database<'_>) -> Result<(), ScrubError> {
+        database.require_no_rows(MISSING_FILE).await?;
+        let Some(amcheck) = database.query(AMCHECK).await?.pop() else {
+            return Ok(());
+        };
+        let (schema, checks_tables): (_, bool) = (text(&amcheck, 0), amcheck.get(1));
+        for relation in database.query(RELATIONS).await? {
+            let is_index: bool = relation.get(2);
+            if is_index || checks_tables {
+                self.check_relation(database, &schema, relation.get(0), is_index)
+                    .await
+                    .map_err(|error| within(error, "relation", &text(&relation, 1)))?;
+            }
+        }
+        self.coverage.amcheck_databases += 1;
+        Ok(())
+    }
+
+    async fn check_relation(
+        &mut self,
+        database: &mut Database<'_>,
+        schema: &str,
+        oid: u32,
+        is_index: bool,
+    ) -> Result<(), ScrubError> {
+        // No row once the relation has been dropped.
+        let relation = format!(
+            "(SELECT oid::regclass AS id, block_size, coalesce(pg_relation_size(oid), 0) / block_size AS blocks \
+             FROM pg_class, CAST(current_setting('block_size') AS int8) block_size WHERE oid = '{oid}') r"
+        );
+        let Some(size) = database
+            .query(&format!("SELECT blocks, block_size FROM {relation}"))
+            .await?
+            .pop()
+        else {
+            return Ok(());
+        };
+        let [blocks, block_size] =
+            [0, 1].map(|column| size.get::<usize, i64>(column).unsigned_abs());
+        // The arguments have their exact types, so that no function of a user matches better.
+        if is_index {
+            let check = format!(
+                "SELECT '' FROM {relation} JOIN pg_index ON indexrelid = id \
+                 WHERE CASE WHEN indisvalid AND indexrelid = id THEN {schema}.bt_index_check(id)::text <> '' END"
+            );
+            return self
+                .check_throttled(database, &check, blocks * block_size)
+                .await;
+        }
+        for first in (0..blocks).step_by(HEAP_BLOCKS as usize) {
+            let end = blocks.min(first + HEAP_BLOCKS);
+            let check = format!(
+                "SELECT format('%s in block %s', msg, blkno) FROM {relation}, {schema}.verify_heapam(id, true, false, \
+                 'none'::text, least({first}, blocks - 1), least({end}, blocks) - 1) LIMIT 1"
+            );
+            self.check_throttled(database, &check, (end - first) * block_size)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn check_throttled(
+        &mut self,
+        database: &mut Database<'_>,
+        check: &str,
+        bytes: u64,
+    ) -> Result<(), ScrubError> {
+        database.expire_session(self.next_read);
+        self.throttle(bytes).await;
+        database.require_no_rows(check).await
+    }
+}
+
+/// Runs statements in one database, in short sessions that give way to other work.
+struct Database<'a> {
+    postgres: &'a Postgres,
+    name: String,
+    /// The session, its backend's pid, and when it was opened.
+    session: Option<(Session, i32, Instant)>,
+}
+
+impl Database<'_> {
+    /// Runs a query whose rows describe damage. Concurrent DDL can cause a finding, but not the
+    /// same one twice.
+    async fn require_no_rows(&mut self, check: &str) -> Result<(), ScrubError> {
+        let deadline = Instant::now() + BUSY_LIMIT;
+        let mut previous = None;
+        while let Some(row) = self.query(check).await?.pop() {
+            let finding = text(&row, 0);
+            if previous.as_ref() == Some(&finding) {
+                return Err(ScrubError::Corrupt(finding));
+            }
+            if previous.is_some() && Instant::now() > deadline {
+                return Err(ScrubError::Incomplete(format!(
+                    "could not confirm: {finding}"
+                )));
+            }
+            previous = Some(finding);
+            sleep(RETRY_AFTER).await;
+        }
+        Ok(())
+    }
+
+    /// Repeats a query that meets a lock or a recovery conflict. Any other error must occur twice.
+    /// A database that has been dropped returns no rows.
+    async fn query(&mut self, query: &str) -> Result<Vec<Row>, Error> {
+        let deadline = Instant::now() + BUSY_LIMIT;
+        let mut has_failed = false;
+        loop {
+            let error = match self.attempt(query).await {
+                Ok(rows) => return Ok(rows),
+                Err(error) => error,
+            };
+            if error.sql_state() == Some(&SqlState::INVALID_CATALOG_NAME)
+                && !is_directory_missing(&error)
+            {
+                return Ok(Vec::new());
+            }
+            if !is_busy(&error) || Instant::now() > deadline {
+                if has_failed {
+                    return Err(error);
+                }
+                has_failed = true;
+            }
+            sleep(RETRY_AFTER).await;
+        }
+    }
+
+    async fn attempt(&mut self, query: &str) -> Result<Vec<Row>, Error> {
+        self.expire_session(Instant::now());
+        let (session, pid, opened) = match self.session.take() {
+            Some(open) => open,
+            None => {
+                let session = self
+                    .postgres
+                    .connect_to(&self.name, STATEMENT_LIMIT)
+                    .await?;
+                let pid = session.query_one(QUERY_LIMIT, OWN_PID, &[]).await?.get(0);
+                (session, pid, Instant::now())
+            }
+        };
+        let rows = {
+            let mut running = std::pin::pin!(session.query(STATEMENT_LIMIT, query, &[]));
+            loop {
+                if let Ok(rows) = tokio::time::timeout(YIELD_CHECK_EVERY, &mut running).await {
+                    break rows?;
+                }
+                // On failure the check keeps running, and is examined again.
+                if let Ok(observer) = self.postgres.session().await {
+                    let _ = observer.query(QUERY_LIMIT, YIELD, &[&pid]).await;
+                }
+            }
+        };
+        self.session = Some((session, pid, opened));
+        Ok(rows)
+    }
+
+    fn expire_session(&mut self, at: Instant) {
+        self.session
+            .take_if(|(_, _, opened)| at > *opened + SESSION_LIFETIME);
+    }
+}
+
+/// PostgreSQL reports a database without its directory like one that does not exist, but adds a detail.
+fn is_directory_missing(error: &Error) -> bool {
+    matches!(error, Error::Sql { source } if source.as_db_error().is_some_and(|error| error.detail().is_some()))
+}
+
+fn is_busy(error: &Error) -> bool {
+    let states = [
+        SqlState::LOCK_NOT_AVAILABLE,
+        SqlState::QUERY_CANCELED,
+        SqlState::T_R_SERIALIZATION_FAILURE,
+        SqlState::T_R_DEADLOCK_DETECTED,
+        SqlState::TOO_MANY_CONNECTIONS,
+    ];
+    error.is_disconnect()
+        || error
+            .sql_state()
+            .is_some_and(|state| states.contains(state))
+}
+
+fn within(mut error: ScrubError, kind: &str, name: &str) -> ScrubError {
+    let (ScrubError::Corrupt(text) | ScrubError::Incomplete(text)) = &mut error;
+    text.insert_str(0, &format!("{kind} {name}: "));
+    error
+}
+
+fn text(row: &Row, column: usize) -> String {
+    row.get::<_, Text>(column).0
+}

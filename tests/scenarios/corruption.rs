@@ -1,0 +1,215 @@
+//! Corruption is detected, avoided and repaired.
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::FileExt as _;
+
+use anyhow::{Context as _, Result, ensure};
+use cluster_tests::production::{Application, Profile};
+use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
+use serde_json::Value;
+
+use crate::drill::Drill;
+
+const SUM: &str = "SELECT sum(i) FROM cold";
+
+/// Waits until the text contains `expected`, and returns it.
+fn wait_text(expected: &str, read: impl Fn() -> Result<String>) -> Result<String> {
+    wait_until(expected, 2 * PATIENCE, || match read() {
+        Ok(text) if text.contains(expected) => Ok(text),
+        Ok(text) => Err(text),
+        Err(error) => Err(format!("{error:#}")),
+    })
+}
+
+fn wait_event(cluster: &Cluster, what: &str, member: usize) -> Result<()> {
+    let event = format!("{what}\t{}", cluster.members[member].name);
+    wait_text(&event, || cluster.ctl(&["history", "-o", "tsv"])).map(drop)
+}
+
+fn set(cluster: &Cluster, settings: &[&str]) -> Result<()> {
+    cluster
+        .ctl(&[&["settings", "set", "--yes"], settings].concat())
+        .map(drop)
+}
+
+/// Creates a table that nothing writes to, and flushes it on every member. Returns the primary.
+fn create_cold_table(cluster: &Cluster) -> Result<usize> {
+    let primary = cluster.wait_healthy(PATIENCE)?;
+    cluster.sql(
+        primary,
+        "CREATE TABLE cold WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 1000) i",
+    )?;
+    cluster.sql(primary, "VACUUM FREEZE cold")?;
+    cluster.sql(primary, "CHECKPOINT")?;
+    let lsn = cluster
+        .sql(primary, "SELECT redo_lsn FROM pg_control_checkpoint()")?
+        .concat();
+    let is_flushed = format!("SELECT redo_lsn >= '{lsn}' FROM pg_control_checkpoint()");
+    for member in 0..cluster.members.len() {
+        wait_text("t", || {
+            cluster.sql(member, "CHECKPOINT")?;
+            Ok(cluster.sql(member, &is_flushed)?.concat())
+        })?;
+    }
+    Ok(primary)
+}
+
+fn damage_page(cluster: &Cluster, member: usize) -> Result<()> {
+    let path = cluster
+        .sql(member, "SELECT pg_relation_filepath('cold')")?
+        .concat();
+    let file = OpenOptions::new()
+        .write(true)
+        .open(cluster.members[member].data_dir().join(path))?;
+    Ok(file.write_all_at(b"damaged", 8192 + 6000)?)
+}
+
+/// The exit code of `clusterctl scrub`, and each member's result.
+fn scrub(cluster: &Cluster, flags: &[&str]) -> Result<(Option<i32>, Vec<Value>)> {
+    let output =
+        orphans::output(&mut cluster.ctl_command(&[&["scrub", "-o", "json"], flags].concat())?)?;
+    let members: Vec<Value> =
+        serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
+    Ok((
+        output.status.code(),
+        members
+            .iter()
+            .map(|member| member["result"].clone())
+            .collect(),
+    ))
+}
+
+#[test]
+fn a_standby_and_then_the_primary_are_repaired_under_load() -> Result<()> {
+    let profile = Profile {
+        checksums: true,
+        long_seconds: 2,
+        ..Profile::from_seed(15)
+    };
+    let cluster = Wanted::new("repair").production(profile).start()?;
+    let primary = create_cold_table(&cluster)?;
+    cluster.sql(primary, "CREATE EXTENSION amcheck")?;
+    let drill = Drill::begin(&cluster)?;
+    let application = Application::start(&cluster)?;
+
+    let standby = (primary + 1) % 3;
+    damage_page(&cluster, standby)?;
+    set(
+        &cluster,
+        &[
+            "corruption_policy=repair",
+            "scrub_schedule=weekly sun 02:00",
+        ],
+    )?;
+    wait_event(&cluster, "corruption-cleared", standby)?;
+    ensure!(cluster.wait_healthy(PATIENCE)? == primary);
+
+    damage_page(&cluster, primary)?;
+    cluster.ctl(&["scrub", "--no-wait"])?;
+    wait_event(&cluster, "corruption-cleared", primary)?;
+    ensure!(cluster.wait_healthy(PATIENCE)? != primary);
+
+    let history = cluster.ctl(&["history"])?;
+    ensure!(
+        history.matches("corruption-found").count() == 2,
+        "{history}"
+    );
+    for member in 0..3 {
+        ensure!(cluster.sql(member, SUM)? == ["500500"]);
+    }
+    let audit = application.audit(&cluster)?;
+    ensure!(
+        audit.lost.is_empty() && audit.partial.is_empty(),
+        "{audit:#?}"
+    );
+    drill.end_complete(&cluster)?;
+    cluster.finish()
+}
+
+#[test]
+fn a_failed_query_marks_the_member_and_its_copy_is_kept_until_the_new_one_is_verified() -> Result<()>
+{
+    let mut cluster = Wanted::new("bad-query").start()?;
+    let standby = (create_cold_table(&cluster)? + 1) % 3;
+    let name = cluster.members[standby].name.clone();
+    ensure!(scrub(&cluster, &["--status"])? == (Some(8), vec!["unknown".into(); 3]));
+    damage_page(&cluster, standby)?;
+    cluster.ctl(&["restart", &name, "--yes"])?;
+    wait_text("invalid page", || {
+        Ok(format!("{:?}", cluster.sql(standby, SUM)))
+    })?;
+    wait_event(&cluster, "corruption-found", standby)?;
+
+    // At this rate a scrub takes longer than an old copy is normally kept.
+    set(&cluster, &["scrub_rate=1MB"])?;
+    cluster.members[standby].kill_host()?;
+    cluster.members[standby].start()?;
+    cluster.wait_healthy(PATIENCE)?;
+    let status = wait_text("corruption_policy is alert", || cluster.status())?;
+    ensure!(status.contains("block 1 of file base/"), "{status}");
+
+    cluster.ctl(&["reinit", &name, "--yes"])?;
+    let old_copy = cluster.members[standby].data_dir().with_extension("old-1");
+    ensure!(old_copy.exists());
+    wait_text("false", || Ok(old_copy.exists().to_string()))?;
+    let log = std::fs::read_to_string(cluster.members[standby].log())?;
+    ensure!(
+        log.contains("scrub found no damage"),
+        "the old copy was removed too early"
+    );
+
+    set(&cluster, &["scrub_rate="])?;
+    ensure!(scrub(&cluster, &[])? == (Some(0), vec!["clean".into(); 3]));
+    ensure!(
+        cluster
+            .get(standby, "/metrics")?
+            .body
+            .contains("clusterd_scrub_time")
+    );
+    cluster.finish()
+}
+
+#[test]
+fn backups_avoid_corrupt_members_and_the_verified_one_is_named_when_all_are() -> Result<()> {
+    let cluster = Wanted::new("bad-backup").repository().start()?;
+    let primary = create_cold_table(&cluster)?;
+    let standbys = [(primary + 1) % 3, (primary + 2) % 3];
+    for standby in standbys {
+        damage_page(&cluster, standby)?;
+    }
+    ensure!(cluster.ctl(&["backup", "create"]).is_err());
+    for standby in standbys {
+        wait_event(&cluster, "corruption-found", standby)?;
+    }
+    set(
+        &cluster,
+        &[
+            "backup_schedule=weekly sun 02:00",
+            "verify_schedule=weekly sun 02:00",
+            "verify_level=files",
+        ],
+    )?;
+    wait_event(&cluster, "backup-completed", primary)?;
+    wait_text("SUCCESSFUL", || cluster.ctl(&["history"]))?;
+    let unverified: Value =
+        serde_json::from_str(&cluster.ctl(&["backup", "create", "-o", "json"])?)?;
+    let unverified = unverified["id"].as_str().context("a backup id")?;
+
+    damage_page(&cluster, primary)?;
+    ensure!(scrub(&cluster, &[])? == (Some(8), vec!["corrupt".into(); 3]));
+    set(&cluster, &["corruption_policy=repair"])?;
+    let doctor = || {
+        Ok(String::from_utf8(
+            orphans::output(&mut cluster.ctl_command(&["doctor"])?)?.stdout,
+        )?)
+    };
+    let report = wait_text("the newest verified backup is 2", doctor)?;
+    ensure!(!report.contains(unverified), "{report}");
+
+    cluster.sql(primary, "DROP TABLE cold")?;
+    cluster.ctl(&["scrub", "--no-wait"])?;
+    for member in 0..3 {
+        wait_event(&cluster, "corruption-cleared", member)?;
+    }
+    cluster.finish()
+}
