@@ -629,8 +629,9 @@ Keys:
   backup_schedule
                  when a base backup is taken, in UTC: \"every 6h\", \"daily 02:00\", \"weekly sun 02:00\", five
                  fields of cron (\"30 2 * * mon-fri\") or off
-  incrementals   so many backups after a full one hold only what changed since the one before (PostgreSQL 17
-                 and later); 0: each is full
+  full_backup_schedule, differential_backup_schedule
+                 the first backup after each of these times has that type; the others are incremental
+  incrementals   without full_backup_schedule: the number of backups between two full ones; 0: each is full
   verify_schedule, prune_schedule
                  the same: when the newest backup is verified, and when what nothing needs is deleted
   verify_level, verify_timeout
@@ -848,9 +849,15 @@ pub struct CreateBackup {
     /// Of this member
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
-    /// All of it, also when the setting `incrementals` asks for what changed only
-    #[arg(long)]
+    /// Take a full backup, regardless of the settings
+    #[arg(long, group = "type")]
     pub full: bool,
+    /// Store the blocks changed since the newest full backup
+    #[arg(long, group = "type")]
+    pub differential: bool,
+    /// Store the blocks changed since the newest backup
+    #[arg(long, group = "type")]
+    pub incremental: bool,
     /// Why; goes into the member's log
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,

@@ -5,6 +5,7 @@
 //! so that whatever else the machine does hits all. Figures of a development build mean nothing.
 
 mod backlog;
+mod incremental;
 mod report;
 mod room;
 mod tool;
@@ -31,6 +32,9 @@ pub struct Arguments {
     /// Only these.
     #[arg(long, value_enum)]
     tool: Vec<Tool>,
+    /// Compare incremental backups with pgBackRest's instead. Every round counts.
+    #[arg(long, conflicts_with = "tool")]
+    incremental: bool,
     /// Print the report only; leave docs/benchmarks.md alone.
     #[arg(long)]
     dry_run: bool,
@@ -64,6 +68,14 @@ fn main() -> Result<()> {
         false => arguments.tool.clone(),
     };
     let room = Room::fill(&arguments)?;
+    if arguments.incremental {
+        let (heading, text) = incremental::compare(&room, &arguments)?;
+        println!("{text}");
+        if !arguments.dry_run {
+            cluster_tests::benchmarks::write_section(&heading, &text)?;
+        }
+        return room.finish();
+    }
     let mut campaigns: Vec<Campaign> = tools
         .iter()
         .map(|tool| Campaign {

@@ -20,7 +20,8 @@ const ROOM: u64 = 6;
 
 /// The member, and where everything lies.
 pub struct Room {
-    cluster: Cluster,
+    /// The cluster of one member.
+    pub cluster: Cluster,
     folder: PathBuf,
     /// The database's size. Unit: bytes.
     pub bytes: u64,
@@ -89,11 +90,16 @@ impl Room {
 
     /// On a server by its socket, however long it takes.
     pub fn psql(&self, socket: &Path, sql: &str) -> Result<()> {
+        self.query(socket, sql).map(drop)
+    }
+
+    /// The same, returning the rows.
+    pub fn query(&self, socket: &Path, sql: &str) -> Result<String> {
         let member = self.member();
         let mut psql = member.host.command_as_postgres(&member.bin.join("psql"));
         psql.arg("-h").arg(socket);
-        psql.args(["-Xq", "-d", "postgres", "-c", sql]);
-        Host::run(psql).map(drop)
+        psql.args(["-XqAt", "-d", "postgres", "-c", sql]);
+        Host::run(psql)
     }
 
     /// A server that nobody manages.
@@ -136,7 +142,8 @@ impl Room {
         })
     }
 
-    fn prepare(&self, tool: Tool, repository: &Path, arguments: &Arguments) -> Result<()> {
+    /// Creates the repository of a tool that needs one.
+    pub fn prepare(&self, tool: Tool, repository: &Path, arguments: &Arguments) -> Result<()> {
         if tool == Tool::PgBackRest {
             std::fs::create_dir(repository)?;
             give_to_postgres(repository)?;
@@ -206,7 +213,8 @@ impl Room {
         Host::run(tool::start(member, copy)).map(drop)
     }
 
-    fn pgbackrest(
+    /// pgBackRest with the options that all its commands share.
+    pub fn pgbackrest(
         &self,
         repository: &Path,
         data: &Path,
@@ -267,12 +275,15 @@ impl Room {
 
 /// The folder of all our backups.
 fn backups(repository: &Path) -> Result<PathBuf> {
-    let mut databases = std::fs::read_dir(repository)?;
-    let database = databases.next().context("a database")??;
+    let mut databases = std::fs::read_dir(repository)?.flatten();
+    let database = databases
+        .find(|entry| entry.path().is_dir())
+        .context("a database")?;
     Ok(database.path().join("backup"))
 }
 
-fn size_of(repository: &Path, tool: Tool) -> Result<u64> {
+/// The size of the backups in a repository, in bytes.
+pub fn size_of(repository: &Path, tool: Tool) -> Result<u64> {
     let folder = match tool {
         Tool::Matriarch => backups(repository)?,
         Tool::PgBackRest | Tool::BaseBackup => repository.to_owned(),

@@ -1,57 +1,93 @@
-//! Backups that hold only what changed since the one before, on the majors that can; before, full ones that say so.
+//! Block-level incremental and differential backups.
+
+use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
+use cluster_tests::member::give_to_postgres;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 use serde_json::Value;
 
-/// About 20 MB, of which little changes.
-const FILLER: &str = "CREATE TABLE filler AS SELECT it AS number, md5(it::text) AS text \
-    FROM generate_series(1, 250000) AS it";
+const FILLER: &str =
+    "CREATE TABLE filler AS SELECT n, md5(n::text) AS text FROM generate_series(1, 50000) AS n";
+const DIGEST: &str = "SELECT count(*) || ' ' || sum(hashtext(filler::text)) FROM filler";
 
-/// One backup as `backup list` tells it.
-struct Told {
-    id: String,
-    kind: String,
-    bytes: u64,
+/// Takes a backup of `member`, checks its ancestors and returns its ID.
+fn create(cluster: &Cluster, member: usize, flags: &[&str], ancestors: &[&str]) -> Result<String> {
+    let name = &cluster.members[member].name;
+    let command = [&["backup", "create", "-o", "json", "--member", name], flags].concat();
+    let backup: Value = serde_json::from_str(&cluster.ctl(&command)?)?;
+    ensure!(
+        backup["builds_on"] == Value::from(ancestors),
+        "expected ancestors {ancestors:?}: {backup}"
+    );
+    Ok(backup["id"].as_str().context("no id")?.to_owned())
 }
 
-fn create(cluster: &Cluster, arguments: &[&str]) -> Result<Told> {
+/// Runs statements and a checkpoint, so that the next backup cannot take their effects from WAL.
+fn change(cluster: &Cluster, statements: &[&str]) -> Result<()> {
     let primary = cluster.wait_primary(PATIENCE)?;
-    // A standby's copy begins at the newest checkpoint that it has replayed.
-    cluster.sql(primary, "CHECKPOINT")?;
-    let end = cluster.sql(primary, "SELECT pg_current_wal_lsn()::text")?;
-    let end = end.first().context("a position")?;
-    for standby in (0..3).filter(|it| *it != primary) {
-        let has = format!("SELECT pg_last_wal_replay_lsn() >= '{end}'");
-        wait_until("the checkpoint on a standby", PATIENCE, || {
-            match cluster.sql(standby, &has) {
-                Ok(answer) if answer == ["t"] => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })?;
+    for statement in statements.iter().chain(&["CHECKPOINT"]) {
+        cluster.sql(primary, statement)?;
     }
-    let command = [&["backup", "create", "-o", "json"], arguments].concat();
-    let said: Value = serde_json::from_str(&cluster.ctl(&command)?)?;
-    let text = |key: &str| said[key].as_str().map(str::to_owned).context("a text");
-    Ok(Told {
-        id: text("id")?,
-        kind: text("kind")?,
-        bytes: said["bytes"].as_u64().context("a number")?,
-    })
+    cluster.wait_level(primary, PATIENCE).map(drop)
 }
 
 fn tool(cluster: &Cluster, verb: &str, arguments: &[&str]) -> Result<String> {
-    let program = cluster.backup_program();
-    let mut command = cluster.clients.command_as_postgres(&program);
-    command.arg(verb).arg("--repository");
-    command.arg(cluster.repository()).args(arguments);
+    let mut command = cluster
+        .clients
+        .command_as_postgres(&cluster.backup_program());
+    command
+        .arg(verb)
+        .args(cluster.repository_arguments())
+        .args(arguments);
     Host::run(command)
+}
+
+fn private_folder(cluster: &Cluster, name: &str) -> Result<String> {
+    let folder = cluster.folder.join(name);
+    std::fs::create_dir_all(&folder)?;
+    give_to_postgres(&folder)?;
+    Ok(folder.display().to_string())
+}
+
+/// Includes `pg_verifybackup` and `pg_amcheck`.
+fn verify(cluster: &Cluster, id: &str) -> Result<()> {
+    let (scratch, bin) = (
+        private_folder(cluster, "scratch")?,
+        cluster.members[0].bin.display().to_string(),
+    );
+    let output = tool(
+        cluster,
+        "verify",
+        &["--scratch", &scratch, "--bin-dir", &bin, "--backup", id],
+    )?;
+    ensure!(output.contains("pg_verifybackup: each file"), "{output}");
+    Ok(())
+}
+
+fn require_restores(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
+    cluster.wait_archived()?;
+    let copy = cluster.restore("copy", arguments)?;
+    assert_eq!(
+        copy.sql(DIGEST)?,
+        cluster.sql(cluster.wait_primary(PATIENCE)?, DIGEST)?
+    );
+    copy.remove()
+}
+
+fn object(cluster: &Cluster, id: &str, name: &str) -> Result<std::path::PathBuf> {
+    let database = cluster
+        .sql(0, "SELECT system_identifier::text FROM pg_control_system()")?
+        .concat();
+    Ok(cluster
+        .repository()
+        .join(format!("{database}/backup/{id}/{name}")))
 }
 
 #[test]
 fn a_chain_of_backups_is_restored_proven_and_pruned_as_a_whole() -> Result<()> {
-    for major in [17, 18] {
+    for major in [15, 18] {
         chain_of(major).with_context(|| format!("PostgreSQL {major}"))?;
     }
     Ok(())
@@ -59,79 +95,229 @@ fn a_chain_of_backups_is_restored_proven_and_pruned_as_a_whole() -> Result<()> {
 
 fn chain_of(major: u32) -> Result<()> {
     let wanted = Wanted::new(&format!("incremental-{major}")).major(major);
-    let cluster = wanted.repository().start()?;
-    let primary = cluster.wait_primary(PATIENCE)?;
-    cluster.ctl(&["settings", "set", "incrementals=2", "--yes"])?;
-    cluster.sql(primary, FILLER)?;
-    cluster.sql(primary, "CREATE TABLE kept (number int)")?;
-    let mut taken = Vec::new();
-    for number in 1..=4 {
-        cluster.sql(primary, &format!("INSERT INTO kept VALUES ({number})"))?;
-        let told = create(&cluster, &[])?;
-        println!("{major}: {} {}, {} bytes", told.id, told.kind, told.bytes);
-        taken.push(told);
-    }
-    for (number, kind) in [
-        (0, "full".to_owned()),
-        (1, format!("since {}", taken[0].id)),
-        (2, format!("since {}", taken[1].id)),
-        (3, "full".to_owned()),
-    ] {
-        ensure!(taken[number].kind == kind, "{}: {kind}", taken[number].kind);
-    }
-    ensure!(taken[2].bytes * 2 < taken[0].bytes, "it is no smaller");
-    ensure!(create(&cluster, &["--full"])?.kind == "full");
+    // Small pieces are uploaded and freed while the full backup is being indexed.
+    let cluster = wanted
+        .members(1, 0)
+        .mode("async")
+        .repository_with("piece_size = \"8MB\"")
+        .start()?;
+    cluster.ctl(&["settings", "set", "incrementals=3", "--yes"])?;
+    let space = format!(
+        "CREATE TABLESPACE other LOCATION '{}'",
+        private_folder(&cluster, "space")?
+    );
+    change(
+        &cluster,
+        &[
+            FILLER,
+            "CREATE TABLE dropped AS TABLE filler",
+            "VACUUM FREEZE",
+        ],
+    )?;
+    let full = create(&cluster, 0, &[], &[])?;
+    change(
+        &cluster,
+        &["UPDATE filler SET text = 'new' WHERE n % 10000 = 0"],
+    )?;
+    let first = create(&cluster, 0, &[], &[&full])?;
+    let blocks = object(&cluster, &first, "blocks.tar.zst")?;
+    ensure!(
+        blocks.metadata()?.len() < 300_000,
+        "unchanged blocks were stored"
+    );
+
+    let strategy = if major >= 15 {
+        "STRATEGY file_copy"
+    } else {
+        ""
+    };
+    change(
+        &cluster,
+        &[
+            "DROP TABLE dropped",
+            "DELETE FROM filler WHERE n > 20000",
+            "VACUUM filler",
+            "CREATE UNLOGGED TABLE unlogged AS TABLE filler",
+            &format!("CREATE DATABASE copied TEMPLATE template0 {strategy}"),
+            &space,
+            "CREATE INDEX ON filler (n) TABLESPACE other",
+        ],
+    )?;
+    let second = create(&cluster, 0, &[], &[&full, &first])?;
+    // This clears visibility map bits without changing the LSN of their page.
+    change(
+        &cluster,
+        &[
+            "DELETE FROM filler WHERE n <= 100",
+            "INSERT INTO filler SELECT generate_series(60001, 70000)",
+        ],
+    )?;
+    let third = create(&cluster, 0, &[], &[&full, &first, &second])?;
+    let differential = create(&cluster, 0, &["--differential"], &[&full])?;
+    require_restores(&cluster, &["--backup", &differential])?;
+    let newest = create(&cluster, 0, &[], &[])?;
     cluster.wait_archived()?;
-
-    let third = taken[2].id.as_str();
-    let copy = cluster.restore("third", &["--backup", third])?;
-    let held = copy.sql("SELECT count(*), (SELECT count(*) FROM filler) FROM kept")?;
+    let copy = cluster.restore("third", &["--backup", &third])?;
+    assert_eq!(copy.sql(DIGEST)?, cluster.sql(0, DIGEST)?);
+    let index_only =
+        "SET enable_seqscan = off; SET enable_bitmapscan = off; SELECT min(n) FROM filler";
+    assert_eq!(copy.sql(index_only)?.pop().as_deref(), Some("101"));
     copy.remove()?;
-    ensure!(held == ["4|250000"], "{held:?}");
-    let home = cluster.folder.join("restored");
-    let (scratch, bin) = (home.display(), cluster.members[0].bin.display());
-    let (scratch, bin) = (scratch.to_string(), bin.to_string());
-    let places = ["--scratch", &scratch, "--bin-dir", &bin, "--backup", third];
-    let said = tool(&cluster, "verify", &places)?;
-    println!("{said}");
-    ensure!(said.contains("SUCCESSFUL"), "{said}");
 
-    let policy = ["--keep-window", "0s", "--keep-at-least", "1", "--yes"];
-    let said = tool(
+    let policy = ["--keep-window", "0s", "--keep-at-least", "3", "--yes"];
+    let output = tool(&cluster, "prune", &policy)?;
+    ensure!(
+        output.contains(&format!("{third} builds on it")),
+        "{output}"
+    );
+    verify(&cluster, &third)?;
+    std::fs::remove_file(&blocks)?;
+    let error = format!(
+        "{:#}",
+        verify(&cluster, &third).expect_err("a parent is incomplete")
+    );
+    ensure!(error.contains(&format!("{first}/blocks.tar")), "{error}");
+    tool(
         &cluster,
         "prune",
-        &[&policy[..], &["--pin", third]].concat(),
+        &["--keep-window", "0s", "--keep-at-least", "2", "--yes"],
     )?;
-    ensure!(said.contains(&format!("{third} builds on it")), "{said}");
-    let said = tool(&cluster, "verify", &places)?;
-    ensure!(said.contains("SUCCESSFUL"), "{said}");
-
-    // The first one is damaged: whoever verifies the third is told.
-    let list = format!("{}/backup_manifest.zst", taken[0].id);
-    let mut find = std::process::Command::new("find");
-    find.arg(cluster.repository())
-        .args(["-path", &format!("*{list}")]);
-    std::fs::remove_file(Host::run(find)?.trim())?;
-    let failed = tool(&cluster, "verify", &places);
-    let failed = format!("{:#}", failed.expect_err("a file is gone"));
+    let listed = tool(&cluster, "list", &[])?;
     ensure!(
-        failed.contains("FAILED") && failed.contains(&list),
-        "{failed}"
+        !listed.contains(&first) && listed.contains(&differential),
+        "{listed}"
     );
+
+    // An incomplete backup is not used as a parent.
+    std::fs::remove_file(object(&cluster, &newest, "backup_manifest.zst")?)?;
+    create(&cluster, 0, &["--incremental"], &[])?;
     cluster.finish()
 }
 
 #[test]
-fn where_postgresql_cannot_a_backup_is_full_and_says_why() -> Result<()> {
-    let cluster = Wanted::new("not-incremental")
-        .major(16)
+fn a_chain_continues_on_standbys_after_a_switchover_and_after_a_restore() -> Result<()> {
+    let cluster = Wanted::new("incremental-moves").repository().start()?;
+    let primary = cluster.wait_healthy(PATIENCE)?;
+    let (next, standby) = ((primary + 1) % 3, (primary + 2) % 3);
+    change(&cluster, &[FILLER])?;
+    let full = create(&cluster, primary, &[], &[])?;
+    change(&cluster, &["DELETE FROM filler WHERE n % 7 = 0"])?;
+    let writers = cluster.start_writers(2)?;
+    let first = create(&cluster, standby, &["--incremental"], &[&full])?;
+    drop(writers.stop());
+    cluster.ctl(&["switchover", "--to", &cluster.members[next].name, "--yes"])?;
+    cluster.wait_healthy(PATIENCE)?;
+    // Without a checkpoint, this one may start on the old timeline.
+    cluster.sql(next, "DELETE FROM filler WHERE n % 11 = 0")?;
+    let second = create(&cluster, standby, &["--incremental"], &[&full, &first])?;
+    cluster.wait_archived()?;
+    verify(&cluster, &first)?;
+    verify(&cluster, &second)?;
+
+    let expected = cluster.sql(next, DIGEST)?;
+    let lsn = cluster
+        .sql(next, "SELECT pg_create_restore_point('before')::text")?
+        .concat();
+    change(&cluster, &["UPDATE filler SET text = 'mistake'"])?;
+    let abandoned = create(
+        &cluster,
+        next,
+        &["--incremental"],
+        &[&full, &first, &second],
+    )?;
+    cluster.wait_archived()?;
+    cluster.ctl(&["restore", "--lsn", &lsn, "--reason", "a mistake", "--yes"])?;
+    let primary = cluster.wait_healthy(2 * PATIENCE)?;
+    assert_eq!(cluster.sql(primary, DIGEST)?, expected);
+    cluster.ctl(&["restore", "confirm", "--yes"])?;
+    // Its pages are older than those of its parent.
+    let last = create(
+        &cluster,
+        next,
+        &["--incremental"],
+        &[&full, &first, &second, &abandoned],
+    )?;
+    cluster.wait_archived()?;
+    tool(
+        &cluster,
+        "prune",
+        &["--keep-window", "0s", "--keep-at-least", "1", "--yes"],
+    )?;
+    require_restores(&cluster, &["--backup", &last])?;
+    cluster.finish()
+}
+
+#[test]
+fn an_encrypted_chain_is_scheduled_without_the_key_and_a_damaged_page_fails_it() -> Result<()> {
+    let mut cluster = Wanted::new("incremental-key")
+        .members(1, 0)
+        .mode("async")
         .repository()
-        .start()?;
-    cluster.ctl(&["settings", "set", "incrementals=6", "--yes"])?;
-    for _ in 0..2 {
-        let told = create(&cluster, &[])?;
-        let why = "full, because PostgreSQL 16 knows no other (17 and later do)";
-        ensure!(told.kind == why, "{}", told.kind);
-    }
+        .make()?;
+    let key = format!("{}/backup.key", private_folder(&cluster, "keys")?);
+    let mut generate = cluster
+        .clients
+        .command_as_postgres(&cluster.backup_program());
+    generate.args(["key", "generate", &key]);
+    let table = format!(
+        "[backup]\nrecipients = [\"{}\"]",
+        Host::run(generate)?.trim()
+    );
+    cluster.edit_config(0, "[backup]", &table)?;
+    cluster.start_all()?;
+    change(&cluster, &[FILLER])?;
+    cluster.ctl(&["settings", "set", "full_backup_schedule=0 0 1 1 *", "--yes"])?;
+    let full = create(&cluster, 0, &[], &[])?;
+    change(
+        &cluster,
+        &["DELETE FROM filler WHERE n < 100", "VACUUM FREEZE filler"],
+    )?;
+    cluster.ctl(&["settings", "set", "backup_schedule=0 0 1 * *", "--yes"])?;
+    wait_until(
+        "a scheduled incremental backup",
+        2 * PATIENCE,
+        || match cluster.ctl(&["backup", "list"]) {
+            Ok(listed) if listed.contains(&format!("since {full}")) => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )?;
+    require_restores(&cluster, &["--latest", "--identity", &key])?;
+
+    let mirror = private_folder(&cluster, "mirror")?;
+    tool(&cluster, "copy", &["--to", &mirror])?;
+    let mut check = cluster
+        .clients
+        .command_as_postgres(&cluster.backup_program());
+    check.args([
+        "verify",
+        "--level",
+        "archive",
+        "--repository",
+        &mirror,
+        "--identity",
+        &key,
+    ]);
+    Host::run(check)?;
+
+    let path = cluster
+        .sql(0, "SELECT pg_relation_filepath('filler')")?
+        .concat();
+    let file = std::fs::File::options()
+        .write(true)
+        .open(cluster.members[0].data_dir().join(&path))?;
+    file.write_all_at(b"damage", 5 * 8192 + 4000)?;
+    cluster.expect_error("checksum verification failed");
+    let error = format!(
+        "{:#}",
+        cluster
+            .ctl(&["backup", "create"])
+            .expect_err("a page is damaged")
+    );
+    ensure!(
+        error.contains(&format!(
+            "checksum verification failed in file \"{path}\", block 5"
+        )),
+        "{error}"
+    );
     cluster.finish()
 }

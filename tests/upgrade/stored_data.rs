@@ -14,6 +14,29 @@ use crate::release;
 
 const ROWS: &str = "SELECT n FROM kept ORDER BY n";
 
+/// Objects of several kinds, including an index, TOAST data and a large object.
+const OBJECTS: [&str; 4] = [
+    "CREATE ROLE reader",
+    "CREATE TABLE wide (n serial PRIMARY KEY, body text)",
+    "INSERT INTO wide (body) SELECT string_agg(md5(i::text), '') FROM generate_series(1, 40000) AS i GROUP BY i % 200",
+    "SELECT lo_from_bytea(4711, 'large')::text",
+];
+const DIGEST: &str = "SELECT concat_ws(' ', md5(string_agg(wide::text, '' ORDER BY n)), lo_get(4711), \
+    'reader'::regrole, (SELECT md5(body) FROM wide WHERE n = 77)) FROM wide";
+
+fn create_objects(cluster: &Cluster, primary: usize) -> Result<()> {
+    OBJECTS
+        .iter()
+        .try_for_each(|statement| cluster.sql(primary, statement).map(drop))
+}
+
+/// Renames, as a package manager does: the old binary may be running.
+fn upgrade_backup_tool(cluster: &Cluster) -> Result<()> {
+    let staged = cluster.folder.join("clusterd-backup.new");
+    fs::copy(programs::ours("clusterd-backup")?, &staged)?;
+    Ok(fs::rename(staged, cluster.backup_program())?)
+}
+
 /// Takes a snapshot and returns its UUID once it is complete.
 pub fn take_snapshot(cluster: &Cluster) -> Result<String> {
     // The request is refused until a member reports that it can take the snapshot.
@@ -91,14 +114,12 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
     release::ctl(&cluster, &[&["settings", "set"], &settings[..]].concat())?;
     wait_settings(&cluster, primary)?;
     cluster.sql(primary, "CREATE TABLE kept AS SELECT 1 AS n")?;
+    create_objects(&cluster, primary)?;
     release::ctl(&cluster, &["backup", "create"])?;
     cluster.sql(primary, "INSERT INTO kept VALUES (2)")?;
     cluster.wait_archived()?;
 
-    // Rename, as a package manager does: the old binary may be running.
-    let staged = cluster.folder.join("clusterd-backup.new");
-    fs::copy(programs::ours("clusterd-backup")?, &staged)?;
-    fs::rename(staged, cluster.backup_program())?;
+    upgrade_backup_tool(&cluster)?;
     // The primary first, which is the order that the rolling upgrade test does not cover.
     for offset in 0..3 {
         let member = (primary + offset) % 3;
@@ -123,7 +144,57 @@ fn released_state_directories_and_encrypted_repository_survive_an_upgrade() -> R
     );
     let restored = cluster.restore("copy", &["--latest", "--identity", &key])?;
     assert_eq!(restored.sql(ROWS)?, ["1", "2", "3"]);
+    assert_eq!(restored.sql(DIGEST)?, cluster.sql(primary, DIGEST)?);
     restored.remove()?;
+    cluster.finish()
+}
+
+#[test]
+fn released_incremental_backups_restore_and_the_release_leaves_new_ones_alone() -> Result<()> {
+    let wanted = Wanted::new("upgrade-chain")
+        .preset("wan")
+        .major(17)
+        .members(2, 1);
+    let mut cluster = wanted.repository().programs(release::folder()?).start()?;
+    let primary = cluster.wait_healthy(PATIENCE)?;
+    let name = cluster.members[primary].name.clone();
+    let back_up = |cluster: &Cluster, flags: &[&str], kind: &str| {
+        cluster.sql(primary, "UPDATE wide SET body = md5(body) WHERE n % 7 = 0")?;
+        let output = cluster.ctl(&[&["backup", "create", "--member", &name], flags].concat())?;
+        ensure!(output.contains(kind), "{output}");
+        Ok(output.split(' ').nth(1).context("no backup ID")?.to_owned())
+    };
+    release::ctl(&cluster, &["settings", "set", "incrementals=9"])?;
+    create_objects(&cluster, primary)?;
+    back_up(&cluster, &[], "(full)")?;
+    let released = back_up(&cluster, &[], "(since ")?;
+
+    let old_tool = cluster.folder.join("clusterd-backup.old");
+    fs::copy(cluster.backup_program(), &old_tool)?;
+    upgrade_backup_tool(&cluster)?;
+    cluster.members[primary].upgrade()?;
+    cluster.wait_healthy(PATIENCE)?;
+    back_up(&cluster, &[], "must be upgraded")?;
+    for member in [2, 1 - primary] {
+        cluster.members[member].upgrade()?;
+        cluster.wait_healthy(PATIENCE)?;
+    }
+    // The new versions take a moment to be reported.
+    let blocks = wait_until("a block-level backup", 2 * PATIENCE, || {
+        back_up(&cluster, &["--differential"], "(since ").map_err(|error| error.to_string())
+    })?;
+    cluster.wait_archived()?;
+
+    let mut prune = cluster.clients.command_as_postgres(&old_tool);
+    prune.arg("prune").args(cluster.repository_arguments());
+    prune.args(["--keep-window", "0s", "--keep-at-least", "1", "--yes"]);
+    let error = format!("{:#}", Host::run(prune).expect_err("an unknown format"));
+    ensure!(error.contains(&blocks), "{error}");
+    for id in [released, blocks] {
+        let restored = cluster.restore("copy", &["--backup", &id])?;
+        assert_eq!(restored.sql(DIGEST)?, cluster.sql(primary, DIGEST)?);
+        restored.remove()?;
+    }
     cluster.finish()
 }
 
@@ -133,6 +204,8 @@ fn released_snapshot_starts_a_current_cluster() -> Result<()> {
     let old = wanted.programs(release::folder()?).start()?;
     let primary = old.wait_primary(PATIENCE)?;
     old.sql(primary, "CREATE TABLE kept AS SELECT 1 AS n")?;
+    create_objects(&old, primary)?;
+    let expected = old.sql(primary, DIGEST)?;
     old.wait_level(primary, PATIENCE)?;
     let uuid = take_snapshot(&old)?;
 
@@ -160,6 +233,8 @@ fn released_snapshot_starts_a_current_cluster() -> Result<()> {
         ],
     )?;
     new.start_all()?;
-    assert_eq!(new.sql(new.wait_healthy(2 * PATIENCE)?, ROWS)?, ["1"]);
+    let primary = new.wait_healthy(2 * PATIENCE)?;
+    assert_eq!(new.sql(primary, ROWS)?, ["1"]);
+    assert_eq!(new.sql(primary, DIGEST)?, expected);
     new.finish()
 }

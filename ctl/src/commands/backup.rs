@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_core::model::check::DATA_INTEGRITY;
 use cluster_proto::v1;
 
 use super::Context;
@@ -35,6 +36,8 @@ async fn create(context: &Context, args: &CreateBackup) -> Result<(), Stop> {
     let message = v1::CreateBackupRequest {
         by: by(args.reason.as_deref()),
         full: args.full,
+        differential: args.differential,
+        incremental: args.incremental,
     };
     eprintln!("{} copies its PostgreSQL …", member.name);
     let mut answer = ask(context, member, message.clone()).await?;
@@ -94,7 +97,14 @@ fn choose<'a>(status: &'a StatusView, wanted: Option<&str>) -> Result<&'a Member
         let found = status.members.iter().find(|member| member.name == name);
         return found.ok_or_else(|| Stop::new(Kind::Usage, format!("{name} is no member")));
     }
-    let can = |state: &'static str| move |member: &&MemberView| member.state == state;
+    let is_corrupt = |member: &MemberView| {
+        status.checks.iter().any(|check| {
+            check.name == DATA_INTEGRITY && check.has_failed() && check.subject() == member.name
+        })
+    };
+    let can = |state: &'static str| {
+        move |member: &&MemberView| member.state == state && !is_corrupt(member)
+    };
     let mut members = status.members.iter();
     members
         .find(can("streaming"))

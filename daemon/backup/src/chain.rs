@@ -1,10 +1,12 @@
 //! Backups that build on one another: a full one, and after it those that hold only what changed since the one before.
 //! To restore the last one takes all of them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
 use crate::manifest::{Listed, Manifest};
+use crate::{Error, Repository, names};
 
 /// How much of the data a backup holds itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,8 +17,15 @@ pub enum Extent {
     Full,
     /// All of it, although only what changed was asked for; why.
     FullBecause(String),
-    /// What changed since the last of these backups; the full one is the first.
+    /// The output of `pg_basebackup --incremental`, as version 0.1.0 stored it, with its chain.
     Since(Vec<String>),
+    /// The blocks that differ from the parent; see [`crate::blocks`].
+    Blocks {
+        /// From the full backup to the parent.
+        since: Vec<String>,
+        /// Restored sizes in bytes, under the names that the archives of a full backup would have.
+        sizes: BTreeMap<String, u64>,
+    },
     /// What another program says of its own, which it restores itself.
     OfEngine(String),
 }
@@ -28,12 +37,39 @@ impl Extent {
     }
 }
 
+/// What a backup is compared with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupType {
+    /// Nothing.
+    Full,
+    /// The newest full backup.
+    Differential,
+    /// The newest backup.
+    Incremental,
+}
+
+impl BackupType {
+    /// The type of a backup with these ancestors.
+    pub fn of_chain(ancestors: &[String]) -> BackupType {
+        match ancestors {
+            [] => BackupType::Full,
+            [_] => BackupType::Differential,
+            _ => BackupType::Incremental,
+        }
+    }
+}
+
 impl Manifest {
+    /// Whether it is a block-level incremental or differential backup.
+    pub fn has_blocks(&self) -> bool {
+        matches!(self.extent, Extent::Blocks { .. })
+    }
+
     /// The names of those that it builds on, the full one first.
     pub fn builds_on(&self) -> &[String] {
         match &self.extent {
             Extent::Full | Extent::FullBecause(_) | Extent::OfEngine(_) => &[],
-            Extent::Since(chain) => chain,
+            Extent::Since(chain) | Extent::Blocks { since: chain, .. } => chain,
         }
     }
 
@@ -43,7 +79,7 @@ impl Manifest {
             Extent::Full => "full".to_owned(),
             Extent::FullBecause(why) => format!("full, because {why}"),
             Extent::OfEngine(text) => text.clone(),
-            Extent::Since(chain) => match chain.last() {
+            Extent::Since(chain) | Extent::Blocks { since: chain, .. } => match chain.last() {
                 Some(last) => format!("since {last}"),
                 None => "since nothing".to_owned(),
             },
@@ -78,6 +114,40 @@ pub fn whole_ones(listed: Listed) -> Listed {
     let is_whole = |it: &&Manifest| of(&backups, it).is_ok();
     let backups = backups.iter().filter(is_whole).cloned().collect();
     Listed { backups, damaged }
+}
+
+/// Checks that a block-level backup, stored through `writer`, could be restored on top of `chain`.
+/// Only the names of objects are read.
+pub async fn require_extensible(
+    reader: &Repository,
+    writer: &Repository,
+    chain: &[Manifest],
+) -> Result<(), Error> {
+    for backup in chain {
+        let refuse = |why: &str| Err(Error::Refused(format!("backup {} {why}", backup.id)));
+        if matches!(backup.extent, Extent::Since(_)) {
+            return refuse("has the incremental format of version 0.1.0");
+        }
+        let present = reader
+            .list(&names::of_backup(backup.database, &backup.id, ""))
+            .await?;
+        for (object, _) in backup.files.iter().flat_map(|file| backup.objects(file)) {
+            if present.binary_search(&object).is_err() {
+                return refuse(&format!("is missing {object}"));
+            }
+        }
+        if backup.key.is_some() == writer.recipients().is_empty() {
+            return refuse("was taken before encryption was turned on or off");
+        }
+        let Some(key) = &backup.key else { continue };
+        for recipient in writer.recipients() {
+            let name = names::wrapped_key(backup.database, key, &recipient.to_string());
+            if reader.size(&name).await?.is_none() {
+                return refuse(&format!("is not encrypted for {recipient}"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// In words.

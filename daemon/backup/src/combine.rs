@@ -1,4 +1,4 @@
-//! A data directory from a full backup and what changed after it: `pg_combinebackup` of the database's own major.
+//! Restores the incremental backups of version 0.1.0, with `pg_combinebackup` of the database's major version.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -122,6 +122,14 @@ pub enum Error {
         /// By what was read.
         found: String,
     },
+    /// A page of the server that is being backed up is damaged. The wording is PostgreSQL's.
+    #[error("checksum verification failed in file \"{file}\", block {block}")]
+    InvalidPage {
+        /// Relative to the data directory.
+        file: String,
+        /// Counted from the start of the file.
+        block: u32,
+    },
     /// A manifest nobody of this version wrote.
     #[error("the manifest `{name}` cannot be read: {why}")]
     BadManifest {

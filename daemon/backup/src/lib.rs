@@ -6,6 +6,7 @@
 
 pub mod archive;
 pub mod audit;
+pub mod blocks;
 pub mod chain;
 pub mod check;
 mod combine;

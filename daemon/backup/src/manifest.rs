@@ -13,6 +13,8 @@ pub use crate::names::MANIFEST as NAME;
 
 /// The version of this document.
 pub(crate) const FORMAT: u32 = 1;
+/// The version for block-level backups. Full backups keep version 1, which release 0.1.0 reads.
+pub(crate) const BLOCKS_FORMAT: u32 = 2;
 
 /// One stored file of a backup: an archive of a directory, or PostgreSQL's own manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +110,30 @@ pub fn tablespace(file: &str) -> Option<&str> {
 impl Manifest {
     /// The numbers of its tablespaces.
     pub fn tablespaces(&self) -> impl Iterator<Item = &str> {
-        self.files.iter().filter_map(|file| tablespace(&file.name))
+        self.restored_sizes()
+            .into_iter()
+            .filter_map(|(name, _)| tablespace(name))
+    }
+
+    /// The bytes that a restore writes, by archive name. For a block-level backup this includes the
+    /// blocks that come from its ancestors.
+    pub fn restored_sizes(&self) -> Vec<(&str, u64)> {
+        match &self.extent {
+            Extent::Blocks { sizes, .. } => sizes
+                .iter()
+                .map(|(name, bytes)| (name.as_str(), *bytes))
+                .collect(),
+            _ => self
+                .files
+                .iter()
+                .map(|file| (file.name.as_str(), file.bytes))
+                .collect(),
+        }
+    }
+
+    /// The sum of [`Self::restored_sizes`].
+    pub fn restored_bytes(&self) -> u64 {
+        self.restored_sizes().iter().map(|(_, bytes)| bytes).sum()
     }
 
     /// From where on the archive must have WAL for it. Most bring their own up to where they are consistent, and one of a standby
@@ -120,7 +145,7 @@ impl Manifest {
         }
     }
 
-    /// How much it unpacks to. Unit: bytes.
+    /// The size of its own files before compression. Unit: bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
@@ -286,7 +311,9 @@ fn parse(name: &str, text: &[u8]) -> Result<Manifest, Error> {
     let manifest: Manifest =
         serde_json::from_slice(text).map_err(|error| bad(error.to_string()))?;
     match manifest.format {
-        FORMAT => Ok(manifest),
-        other => Err(bad(format!("format {other}; this version knows {FORMAT}"))),
+        FORMAT | BLOCKS_FORMAT => Ok(manifest),
+        other => Err(bad(format!(
+            "format {other}; this version knows {FORMAT} and {BLOCKS_FORMAT}"
+        ))),
     }
 }

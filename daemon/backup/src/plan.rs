@@ -57,14 +57,19 @@ pub struct Wanted<'a> {
 pub async fn plan(repository: &Repository, asked: Wanted<'_>) -> Result<Plan, Error> {
     let (listed, route) = choose(repository, &asked).await?;
     let chosen = &route.backup;
-    if let Some(key) = &chosen.key {
-        // Only to see that it can be.
-        repository.open_key(chosen.database, key).await?;
-    }
     let (builds_on, combine, bytes) = parts(&listed, chosen, asked.bin_dir)?;
+    for backup in builds_on.iter().chain([chosen]) {
+        if let Some(key) = &backup.key {
+            // Fail before anything is written.
+            repository.open_key(backup.database, key).await?;
+        }
+    }
     require_empty(asked.into)?;
     let tablespaces = tablespaces::places(repository, chosen, asked.into, asked.homes).await?;
-    let all = builds_on.iter().chain([chosen]);
+    let all = builds_on
+        .iter()
+        .filter(|_| combine.is_some())
+        .chain([chosen]);
     require_room(asked.into, bytes, all, &tablespaces)?;
     Ok(Plan {
         tablespaces,
@@ -115,15 +120,15 @@ fn parts(
     let bytes: u64 = files.map(|file| file.bytes).sum();
     let before = needed.iter().filter(|it| it.id != chosen.id);
     let builds_on: Vec<Manifest> = before.map(|it| (*it).clone()).collect();
-    match builds_on.is_empty() {
-        true => Ok((builds_on, None, bytes)),
-        // The parts, and what is made of them.
-        false => Ok((
-            builds_on,
-            Some(combine_program(chosen, bin_dir)?),
-            2 * bytes,
-        )),
+    if builds_on.is_empty() || chosen.has_blocks() {
+        return Ok((builds_on, None, chosen.restored_bytes()));
     }
+    // The parts, and what is made of them.
+    Ok((
+        builds_on,
+        Some(combine_program(chosen, bin_dir)?),
+        2 * bytes,
+    ))
 }
 
 fn combine_program(backup: &Manifest, bin_dir: Option<&Path>) -> Result<PathBuf, Error> {
@@ -177,11 +182,11 @@ fn require_room<'a>(
     tablespaces: &Places,
 ) -> Result<(), Error> {
     let elsewhere = |number: &str| tablespaces.get(number).filter(|it| !it.starts_with(into));
-    let files = backups.flat_map(|backup| &backup.files);
+    let files = backups.flat_map(Manifest::restored_sizes);
     let outside: Vec<(&Path, u64)> = files
-        .filter_map(|file| {
-            let place = elsewhere(manifest::tablespace(&file.name)?)?;
-            Some((place.as_path(), file.bytes))
+        .filter_map(|(name, bytes)| {
+            let place = elsewhere(manifest::tablespace(name)?)?;
+            Some((place.as_path(), bytes))
         })
         .collect();
     if outside.is_empty() && tablespaces.keys().any(|number| elsewhere(number).is_some()) {

@@ -9,7 +9,7 @@ use crate::manifest::{self, Manifest, StoredFile};
 pub use crate::plan::{Plan, Wanted, moment, plan, route};
 use crate::tablespaces::{self, Places};
 pub use crate::target::Target;
-use crate::{Error, Repository, combine, streams};
+use crate::{Error, Repository, blocks, combine, streams};
 
 /// In `pg_wal`: what `fetch --ahead` has brought and recovery has not asked for yet.
 pub const AHEAD: &str = "clusterd-ahead";
@@ -27,6 +27,11 @@ pub async fn perform(repository: &Repository, plan: &Plan) -> Result<(), Error> 
     crate::folders::remove_lost_and_found(&plan.into)?;
     tablespaces::make(&plan.tablespaces)?;
     match &plan.combine {
+        None if plan.route.backup.has_blocks() => {
+            let (backup, places) = (&plan.route.backup, &plan.tablespaces);
+            blocks::assemble(repository, &plan.builds_on, backup, &plan.into, places).await?;
+            sync(&plan.into, places).await?;
+        }
         None => match repository.stanza() {
             Some(stanza) => {
                 let label = &plan.route.backup.id;
@@ -74,6 +79,16 @@ async fn unpack_all(
     for file in &backup.files {
         unpack(repository, backup, into, tablespaces, file).await?;
     }
+    if !backup.files.iter().any(|file| file.name == "base.tar") {
+        return Err(Error::Refused(format!(
+            "backup {} has no base.tar",
+            backup.id
+        )));
+    }
+    sync(into, tablespaces).await
+}
+
+async fn sync(into: &Path, tablespaces: &Places) -> Result<(), Error> {
     let mut volumes: Vec<PathBuf> = tablespaces.values().cloned().collect();
     volumes.push(into.to_owned());
     // In one go: PostgreSQL's start would take one file after the other.
@@ -88,17 +103,10 @@ async fn unpack_all(
         verb: "sync",
         path: into.to_owned(),
         source,
-    })?;
-    match backup.files.iter().any(|it| it.name == "base.tar") {
-        true => Ok(()),
-        false => Err(Error::Refused(format!(
-            "backup {} has no base.tar",
-            backup.id
-        ))),
-    }
+    })
 }
 
-async fn unpack(
+pub(crate) async fn unpack(
     repository: &Repository,
     backup: &Manifest,
     into: &Path,
@@ -155,7 +163,7 @@ fn unpack_archive(content: &mut dyn Read, into: &Path) -> std::io::Result<()> {
 }
 
 /// Where a file of an archive comes to; never outside of `into`.
-fn within(into: &Path, name: &Path) -> std::io::Result<PathBuf> {
+pub(crate) fn within(into: &Path, name: &Path) -> std::io::Result<PathBuf> {
     let mut path = into.to_owned();
     for part in name.components() {
         match part {

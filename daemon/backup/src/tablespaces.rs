@@ -110,7 +110,7 @@ pub(crate) fn read_map(content: &mut dyn Read) -> std::io::Result<Option<Places>
 }
 
 /// A backslash stands before a backslash and a line's end that belong to the path. Source: PostgreSQL's do_pg_backup_start.
-fn parse(text: &str) -> Places {
+pub(crate) fn parse(text: &str) -> Places {
     let (mut lines, mut is_escaped) = (vec![String::new()], false);
     for character in text.chars() {
         match character {

@@ -332,7 +332,7 @@ async fn clear_scratch(flags: &Flags, scratch: &Path) -> Result<()> {
 
 /// What the backup holds must fit; WAL that is replayed needs room besides.
 fn require_room(scratch: &Path, backup: &Manifest) -> Result<()> {
-    let wanted = backup.bytes();
+    let wanted = backup.restored_bytes();
     let volume = rustix::fs::statvfs(scratch)
         .with_context(|| format!("how much room {} has", scratch.display()))?;
     let free = volume.f_bavail.saturating_mul(volume.f_frsize);

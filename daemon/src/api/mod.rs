@@ -165,6 +165,10 @@ pub enum BackupWish {
     Usual,
     /// Full, whatever they say.
     Full,
+    /// The changes since the newest full backup.
+    Differential,
+    /// The changes since the newest backup.
+    Incremental,
 }
 
 /// A restore of the whole cluster, as the member that answers would begin it.

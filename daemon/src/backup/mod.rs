@@ -7,13 +7,15 @@
 mod archiver;
 mod auditor;
 mod backlog;
+mod capture;
 mod cataloguer;
 mod copier;
 mod coverage;
 pub mod external;
 mod identity;
 mod keeper;
-mod previous;
+mod parent;
+mod policy;
 mod programs;
 mod rebuilder;
 mod requests;

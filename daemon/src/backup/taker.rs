@@ -1,11 +1,11 @@
 //! Takes a base backup of this member's server and stores it; tells what the repository holds.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
+use cluster_backup::chain::BackupType;
 use cluster_backup::pgbackrest::{self, Server, Stanza};
 use cluster_backup::pieces::{self, Unfinished};
 use cluster_backup::{Extent, Manifest, Repository, manifest};
@@ -15,18 +15,15 @@ use tokio::sync::{Mutex, watch};
 
 use crate::api::{BackupControl, BackupProgress, BackupWish, ListedBackups as Listed};
 use crate::board::Board;
-use crate::postgres::{BaseBackup, Postgres, Progress};
+use crate::postgres::Postgres;
 use crate::telemetry;
 
 use super::cataloguer::Tidings;
 use super::identity::Verifier;
-use super::require_own;
+use super::{parent, policy, require_own};
 
 /// Where a copy lies until it is stored, below the façade's own directory.
-const SPOOL: &str = "backup-spool";
-
-/// The largest file of a copy, and the first that is written.
-const BASE: &str = "base.tar";
+pub(super) const SPOOL: &str = "backup-spool";
 
 /// A copy that could not be stored is kept for so long: the next backup goes on with it. Judgement: longer than a
 /// repository is away, and no longer than the room of a whole database can be done without.
@@ -78,16 +75,23 @@ impl Backups {
             .ok_or("the cluster has no data yet")?;
         // Before anything is copied.
         require_own(&state, self.shelf.place())?;
+        if self.board.borrow().own.health.is_corrupt() {
+            return Err(format!(
+                "the data of {} is corrupt; take the backup on another member",
+                self.me
+            ));
+        }
         let repository = self.shelf.repository().await?;
         let stored = match repository.stanza() {
-            Some(stanza) => self.take_by(stanza, &repository, &state, wish).await?,
+            Some(stanza) => self.take_by(stanza, &repository, &state, wish).await,
             None => {
                 let taken = self.take_here(&repository, database, &by, &state, wish);
                 let taken = taken.await;
                 self.measure(None);
-                taken?
+                taken
             }
         };
+        let stored = stored.inspect_err(|why| self.postgres.report_backup_error(why))?;
         self.tidings.stored(stored.entry());
         let kind = stored.kind();
         tracing::info!(id = stored.id, by, end = %stored.end, kind, "a base backup is stored");
@@ -117,13 +121,15 @@ impl Backups {
             epoch: state.epoch(),
         };
         let known = self.backups_of(repository, state).await?;
-        let most = state.settings.recovery.incrementals as usize;
-        let since_full = known
-            .iter()
-            .rev()
-            .take_while(|it| it.extent != Extent::Full);
-        let is_full = wish == BackupWish::Full || known.is_empty() || since_full.count() >= most;
-        let taken = stanza.back_up(&server, is_full).await;
+        // The last letter of a label is the backup's type.
+        let describe = |backup: &Manifest| match backup.id.chars().last() {
+            Some('F') => (BackupType::Full, backup.began_unix_ms),
+            Some('D') => (BackupType::Differential, backup.began_unix_ms),
+            _ => (BackupType::Incremental, backup.began_unix_ms),
+        };
+        let earlier: Vec<_> = known.iter().map(describe).collect();
+        let kind = policy::choose(&state.settings.recovery, wish, &earlier, now_unix_ms());
+        let taken = stanza.back_up(&server, kind).await;
         taken.map_err(|error| telemetry::chain(&error))?;
         let mut now = self.backups_of(repository, state).await?;
         now.retain(|it| known.iter().all(|known| known.id != it.id));
@@ -143,7 +149,7 @@ impl Backups {
             Some(begun) => {
                 let (id, bytes) = (&begun.manifest.id, begun.stored_bytes());
                 tracing::info!(id, by, bytes, "an interrupted base backup goes on");
-                self.store(repository, begun, state).await
+                self.store(repository, begun).await
             }
             None => {
                 let began_unix_ms = now_unix_ms();
@@ -198,19 +204,14 @@ impl Backups {
         let mut begun = begun.map_err(|error| telemetry::chain(&error))?;
         self.measure(Some((begun.counter(), bytes)));
         let folder = self.postgres.spool(SPOOL);
-        let (extent, copied) = self
-            .copy(&facts.id, state, wish, (repository, &mut begun, &folder))
-            .await?;
-        let facts = Manifest {
-            timeline: copied.timeline,
-            start: copied.start,
-            end: copied.end,
-            ended_unix_ms: now_unix_ms(),
-            extent,
-            ..facts
-        };
-        begun.describe(facts, &copied.files, &folder);
-        self.store(repository, begun, state).await
+        let captured = Box::pin(self.capture(repository, &mut begun, state, wish)).await;
+        if captured.is_err() {
+            parent::remove_index(self.index_folder(repository, &facts.id)).await;
+        }
+        let (mut facts, files) = captured.map_err(|error| telemetry::chain(&*error))?;
+        facts.ended_unix_ms = now_unix_ms();
+        begun.describe(facts, &files, &folder);
+        self.store(repository, begun).await
     }
 
     /// What an earlier backup has left here, if it would be the same still: it is void in another epoch [hazards K4 K10].
@@ -226,7 +227,11 @@ impl Backups {
             return None;
         }
         let begun = pieces::unfinished(repository, &folder)?;
-        let is_wanted = wish == BackupWish::Usual || begun.manifest.builds_on().is_empty();
+        let is_wanted = match BackupType::of_chain(begun.manifest.builds_on()) {
+            BackupType::Full => true,
+            BackupType::Differential => wish != BackupWish::Full,
+            BackupType::Incremental => matches!(wish, BackupWish::Usual | BackupWish::Incremental),
+        };
         let is_same = (begun.manifest.database, begun.manifest.epoch) == (database, state.epoch());
         (is_same && is_wanted).then_some(begun)
     }
@@ -255,7 +260,7 @@ impl Backups {
         }
     }
 
-    async fn clear(&self) {
+    pub(super) async fn clear(&self) {
         let folder = self.postgres.spool(SPOOL);
         let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(folder)).await;
         if let Ok(Err(error)) = removed
@@ -265,77 +270,15 @@ impl Backups {
         }
     }
 
-    async fn store(
-        &self,
-        repository: &Repository,
-        begun: Unfinished,
-        state: &ClusterState,
-    ) -> Result<Manifest, String> {
+    async fn store(&self, repository: &Repository, begun: Unfinished) -> Result<Manifest, String> {
         let folder = self.postgres.spool(SPOOL);
         self.measure(Some((begun.counter(), begun.bytes())));
         let stored = begun.store(repository, &folder).await;
         let stored = stored.map_err(|error| telemetry::chain(&error))?;
-        if state.settings.recovery.incrementals > 0 {
-            self.keep(&stored, &folder);
-        }
+        self.require_parent(&stored).await?;
+        self.prune_indexes(repository, &stored).await;
         Ok(stored)
     }
-
-    /// What changed since the newest backup, if that will do; else everything, which is stored as it comes.
-    async fn copy(
-        &self,
-        id: &str,
-        state: &ClusterState,
-        wish: BackupWish,
-        (repository, begun, folder): (&Repository, &mut Unfinished, &Path),
-    ) -> Result<(Extent, BaseBackup), String> {
-        let progress = || watch::channel(Progress::default()).0;
-        let extent = match self.previous(state, wish).await {
-            Err(extent) => extent,
-            Ok(previous) => {
-                let since = Some(previous.list.as_path());
-                let copy = self.postgres.base_backup(SPOOL, id, since, progress());
-                match copy.await {
-                    Ok((_, copied)) => return Ok((previous.extent(), copied)),
-                    Err(error) => {
-                        let why = servers_words(&telemetry::chain(&error));
-                        tracing::warn!(why, "only a full backup is possible");
-                        Extent::FullBecause(why)
-                    }
-                }
-            }
-        };
-        // What an earlier one has left there must not be taken for the new one.
-        self.clear().await;
-        let (written, is_written) = watch::channel(false);
-        let copying = async {
-            let copied = self.postgres.base_backup(SPOOL, id, None, progress()).await;
-            written.send_replace(true);
-            copied
-        };
-        let (hold, is_held) = watch::channel(false);
-        let storing = async {
-            // Its end lets the copy go on, whatever has happened.
-            let hold = hold;
-            begun
-                .store_ahead(repository, folder, BASE, is_written, &hold)
-                .await
-        };
-        let pacing = self.postgres.pace_copy(SPOOL, is_held);
-        let (copied, stored, ()) = tokio::join!(copying, storing, pacing);
-        if let Err(error) = stored {
-            let why = telemetry::chain(&error);
-            tracing::warn!(why, "little is stored before the copy is whole");
-        }
-        let (_, copied) = copied.map_err(|error| telemetry::chain(&error))?;
-        Ok((extent, copied))
-    }
-}
-
-/// What the server said, of all that a program repeats; else all of it.
-fn servers_words(said: &str) -> String {
-    let (_, words) = said.rsplit_once("ERROR:").unwrap_or(("", said));
-    words.lines().next().unwrap_or_default().trim().to_owned()
 }
 
 #[async_trait]

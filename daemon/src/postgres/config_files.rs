@@ -227,10 +227,6 @@ impl Postgres {
         if self.options().archive_command.is_some() {
             // What was written since the last segment is not in the archive.
             all.insert("archive_timeout".to_owned(), "60s".to_owned());
-            if self.major().has_incremental_backups() {
-                // What changed since an earlier backup is only known of the time in which this was on.
-                all.insert("summarize_wal".to_owned(), "on".to_owned());
-            }
         }
         // After a crash the server makes every file durable before it reads WAL: with one call for the
         // volume, or file by file, which takes seconds where there are thousands.

@@ -73,11 +73,6 @@ impl Major {
         self.0 >= 14
     }
 
-    /// A base backup can hold only what changed since another one, with `summarize_wal`.
-    pub fn has_incremental_backups(self) -> bool {
-        self.0 >= 17
-    }
-
     /// pg_basebackup lets the source compress, and unpacks what comes.
     pub fn has_server_compression(self) -> bool {
         self.0 >= 15

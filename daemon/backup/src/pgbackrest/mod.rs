@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use cluster_core::model::{Epoch, MemberName};
 
+use crate::chain::BackupType;
 use crate::names::WalName;
 use crate::restore::make_private;
 use crate::tablespaces::{Places, TABLESPACES};
@@ -168,14 +169,18 @@ impl Stanza {
     ///
     /// # Errors
     /// What pgBackRest said.
-    pub async fn back_up(&self, server: &Server, is_full: bool) -> Result<(), Error> {
+    pub async fn back_up(&self, server: &Server, kind: BackupType) -> Result<(), Error> {
         let mut copy = self.of_data(&server.data_dir);
         copy.arg(format!("--pg1-socket-path={}", server.socket_dir.display()));
         copy.arg(format!("--pg1-port={}", server.port));
         copy.arg(format!("--pg1-user={}", server.user));
         copy.arg(format!("--annotation=member={}", server.member));
         copy.arg(format!("--annotation=epoch={}", server.epoch.0));
-        let kind = if is_full { "full" } else { "incr" };
+        let kind = match kind {
+            BackupType::Full => "full",
+            BackupType::Differential => "diff",
+            BackupType::Incremental => "incr",
+        };
         copy.args(["--start-fast", &format!("--type={kind}"), "backup"]);
         let done = require(run(copy, BACKUP_LIMIT).await?).map(drop);
         self.listed.forget().await;

@@ -18,7 +18,7 @@ use rustix::fs::FallocateFlags;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::manifest::{FORMAT, Manifest, Piece, StoredFile};
+use crate::manifest::{BLOCKS_FORMAT, FORMAT, Manifest, Piece, StoredFile};
 use crate::{Error, Put, Recipient, Repository, names, streams};
 
 /// The size of a piece, unless another was asked for. Judgement: a line of 100 Mbit/s sends one in some seconds, and
@@ -93,7 +93,7 @@ pub fn abandoned_for(folder: &Path) -> Option<Duration> {
     Some(changed.elapsed().unwrap_or_default())
 }
 
-fn boot() -> String {
+pub(crate) fn boot() -> String {
     std::fs::read_to_string(BOOT).unwrap_or_default()
 }
 
@@ -152,7 +152,7 @@ impl Unfinished {
     }
 
     /// Stores whole pieces of a file that is still being written, until it is. `hold` says when whoever writes it is too
-    /// far ahead.
+    /// far ahead. Only the first `indexed` bytes are touched, because a stored piece is freed.
     ///
     /// # Errors
     /// The store.
@@ -163,6 +163,7 @@ impl Unfinished {
         file: &str,
         is_written: watch::Receiver<bool>,
         hold: &watch::Sender<bool>,
+        indexed: &AtomicU64,
     ) -> Result<(), Error> {
         let key = self.key();
         // One piece must always be whole, or nobody would ever go on.
@@ -187,7 +188,7 @@ impl Unfinished {
                 });
             }
             // One that ends with its first piece is none in pieces.
-            let is_there = length > job.from + job.bytes;
+            let is_there = length.min(indexed.load(Ordering::Acquire)) > job.from + job.bytes;
             let is_wanted = failure.is_none() && !*is_written.borrow();
             if is_there && is_wanted && under_way.len() < at_once(repository) {
                 number += 1;
@@ -215,7 +216,12 @@ impl Unfinished {
 
     /// What it has come to: the copy is whole now.
     pub fn describe(&mut self, facts: Manifest, files: &[String], folder: &Path) {
-        let (format, key) = (self.manifest.format, self.manifest.key.take());
+        let format = if facts.has_blocks() {
+            BLOCKS_FORMAT
+        } else {
+            FORMAT
+        };
+        let key = self.manifest.key.take();
         self.manifest = Manifest {
             format,
             key,
@@ -357,10 +363,9 @@ fn give_free(folder: &Path, job: &Job) {
     let Ok(file) = File::options().write(true).open(folder.join(&job.file)) else {
         return;
     };
-    // A small file may be asked for by its name: the next backup's list of what is in this one.
-    let is_piece = length(&folder.join(&job.file)) > job.bytes;
-    if is_piece {
-        let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    // A file in one piece is small, and is removed with the spool.
+    if length(&folder.join(&job.file)) > job.bytes {
         let _ = rustix::fs::fallocate(&file, how, job.from, job.bytes);
     }
 }

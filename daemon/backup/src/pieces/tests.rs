@@ -173,7 +173,8 @@ async fn nobody_is_held_before_there_is_something_to_store() {
     copy.set_len(2 * MOST_WAITING - 1).expect("made longer");
     let (written, is_written) = watch::channel(false);
     let (hold, is_held) = watch::channel(false);
-    let ahead = begun.store_ahead(&repository, &files, "base.tar", is_written, &hold);
+    let indexed = AtomicU64::new(u64::MAX);
+    let ahead = begun.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
     let looked = async {
         tokio::time::sleep(3 * LOOK).await;
         written.send_replace(true);
@@ -194,7 +195,8 @@ async fn pieces_are_stored_while_the_file_is_still_written() {
         std::fs::write(files.join("base.tar"), &whole[..3100]).expect("written");
         let (written, is_written) = watch::channel(false);
         let (hold, _) = watch::channel(false);
-        let ahead = begun.store_ahead(&repository, &files, "base.tar", is_written, &hold);
+        let indexed = AtomicU64::new(u64::MAX);
+        let ahead = begun.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
         let there = async {
             while repository.list("7/backup/one").await.expect("listed").len() < 3 {
                 tokio::time::sleep(Duration::from_millis(5)).await;

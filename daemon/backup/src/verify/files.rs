@@ -10,7 +10,7 @@ use super::report::{Findings, Level};
 use crate::archive::chain;
 use crate::chain::broken;
 use crate::manifest::{self, Manifest, StoredFile};
-use crate::{Error, Repository, streams};
+use crate::{Error, Repository, blocks, streams};
 
 /// What was read.
 #[derive(Debug)]
@@ -100,15 +100,23 @@ async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
         "{} objects, {bytes} bytes, against their sizes and SHA-256",
         objects.sum::<usize>()
     ));
-    for wanted in ["base.tar", "backup_manifest"] {
+    let required: &[&str] = if backup.has_blocks() {
+        &blocks::FILES
+    } else {
+        &["base.tar", "backup_manifest"]
+    };
+    for &wanted in required {
         if !backup.files.iter().any(|file| file.name == wanted) {
             findings
                 .problems
                 .push(format!("the manifest of {} lists no {wanted}", backup.id));
         }
     }
-    if let Some(listed) = listed {
-        compare(&mut findings, &listed, &found);
+    match listed {
+        // Its files exist only once the chain is restored, which checks each of them.
+        Some(listed) if backup.has_blocks() => findings.problems.extend(listed.problems),
+        Some(listed) => compare(&mut findings, &listed, &found),
+        None => {}
     }
     Seen { findings, bytes }
 }
@@ -147,11 +155,15 @@ async fn read_tar(
         Some("pg_wal") => "pg_wal/".to_owned(),
         Some(tablespace) => format!("pg_tblspc/{tablespace}/"),
     };
-    let name = object.to_owned();
+    let (name, has_files) = (object.to_owned(), file.name != blocks::BLOCKS);
     let read = streams::read_file(repository, backup, file, move |content| {
         let mut counted = streams::Hashing::new(content);
         let mut files = BTreeMap::new();
-        let unpacked = entries(&mut counted, &folder, &mut files);
+        let unpacked = if has_files {
+            entries(&mut counted, &folder, &mut files)
+        } else {
+            Ok(())
+        };
         // The rest of it, so that the hash is of the whole.
         let rest = std::io::copy(&mut counted, &mut std::io::sink());
         rest.map_err(streams::broken("read", &name))?;

@@ -17,6 +17,9 @@ pub const FEATURE_VERSION: u32 = 3;
 /// From this version on, a primary shuts down by itself for a planned restart.
 pub const CLEAN_RESTART: u32 = 2;
 
+/// From this version on, members read block-level backups and know the schedules of backup types.
+pub const BLOCK_BACKUPS: u32 = 3;
+
 /// From this version on, the settings may contain `logging_collector` and `log_destination`.
 const LOG_DESTINATION: u32 = 2;
 
@@ -38,6 +41,14 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
+            Command::ChangeSettings { change, .. } if schedules_backup_types(&change.recovery) => {
+                BLOCK_BACKUPS
+            }
+            Command::Form { settings, .. } | Command::Restored { settings, .. }
+                if schedules_backup_types(&settings.recovery.changed()) =>
+            {
+                BLOCK_BACKUPS
+            }
             Command::RequestScrub { .. }
             | Command::RecordCorruption { .. }
             | Command::ClearCorruption { .. } => INTEGRITY,
@@ -108,6 +119,16 @@ impl Command {
             | Command::UndoRestore { .. } => FIRST,
         }
     }
+}
+
+fn schedules_backup_types(settings: &[RecoverySetting]) -> bool {
+    use RecoverySetting::{DifferentialBackupSchedule, FullBackupSchedule};
+    settings.iter().any(|setting| {
+        matches!(
+            setting,
+            FullBackupSchedule(_) | DifferentialBackupSchedule(_)
+        )
+    })
 }
 
 /// Checks that every member supports feature version `required`.

@@ -70,6 +70,12 @@ pub struct RecoverySettings {
     /// So many backups after a full one hold only what changed since the one before. Default 0: each is full.
     #[serde(skip_serializing_if = "is_default")]
     pub incrementals: u32,
+    /// The first backup after each of these times is full, and the others are not. Overrides `incrementals`.
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    pub full_backup_schedule: Recurrence,
+    /// The first backup after each of these times is differential, unless a full backup is due.
+    #[serde(skip_serializing_if = "Recurrence::is_off")]
+    pub differential_backup_schedule: Recurrence,
     /// When the newest backup is verified. Default: never.
     pub verify_schedule: Recurrence,
     /// How far that goes.
@@ -105,6 +111,8 @@ impl Default for RecoverySettings {
     fn default() -> Self {
         RecoverySettings {
             incrementals: 0,
+            full_backup_schedule: Recurrence::Off,
+            differential_backup_schedule: Recurrence::Off,
             verify_schedule: Recurrence::Off,
             verify_level: VerifyLevel::default(),
             verify_timeout_ms: 6 * 3_600_000,
@@ -128,6 +136,8 @@ impl Default for RecoverySettings {
 #[allow(missing_docs)]
 pub enum RecoverySetting {
     Incrementals(u32),
+    FullBackupSchedule(Recurrence),
+    DifferentialBackupSchedule(Recurrence),
     VerifySchedule(Recurrence),
     VerifyLevel(VerifyLevel),
     VerifyTimeoutMs(u64),
@@ -154,6 +164,8 @@ impl RecoverySettings {
         use RecoverySetting as One;
         vec![
             One::Incrementals(self.incrementals),
+            One::FullBackupSchedule(self.full_backup_schedule.clone()),
+            One::DifferentialBackupSchedule(self.differential_backup_schedule.clone()),
             One::VerifySchedule(self.verify_schedule.clone()),
             One::VerifyLevel(self.verify_level),
             One::VerifyTimeoutMs(self.verify_timeout_ms),
@@ -184,6 +196,10 @@ impl RecoverySettings {
         use RecoverySetting as One;
         match one {
             One::Incrementals(count) => self.incrementals = *count,
+            One::FullBackupSchedule(schedule) => self.full_backup_schedule = schedule.clone(),
+            One::DifferentialBackupSchedule(schedule) => {
+                self.differential_backup_schedule = schedule.clone()
+            }
             One::VerifySchedule(schedule) => self.verify_schedule = schedule.clone(),
             One::VerifyLevel(level) => self.verify_level = *level,
             One::VerifyTimeoutMs(ms) => self.verify_timeout_ms = *ms,
@@ -228,6 +244,8 @@ impl RecoverySettings {
                     u64::from(count) + 1
                 )),
                 One::Incrementals(_)
+                | One::FullBackupSchedule(_)
+                | One::DifferentialBackupSchedule(_)
                 | One::VerifySchedule(_)
                 | One::VerifyLevel(_)
                 | One::VerifyTimeoutMs(_)
@@ -265,6 +283,10 @@ impl RecoverySetting {
         };
         Some(match usual {
             One::Incrementals(_) => number().map(One::Incrementals),
+            One::FullBackupSchedule(_) => value.parse().map(One::FullBackupSchedule),
+            One::DifferentialBackupSchedule(_) => {
+                value.parse().map(One::DifferentialBackupSchedule)
+            }
             One::VerifySchedule(_) => value.parse().map(One::VerifySchedule),
             One::VerifyLevel(_) => value.parse().map(One::VerifyLevel),
             One::VerifyTimeoutMs(_) => milliseconds(value).map(One::VerifyTimeoutMs),
@@ -286,6 +308,8 @@ impl RecoverySetting {
         use RecoverySetting as One;
         match self {
             One::Incrementals(_) => "incrementals",
+            One::FullBackupSchedule(_) => "full_backup_schedule",
+            One::DifferentialBackupSchedule(_) => "differential_backup_schedule",
             One::VerifySchedule(_) => "verify_schedule",
             One::VerifyLevel(_) => "verify_level",
             One::VerifyTimeoutMs(_) => "verify_timeout",
@@ -317,6 +341,9 @@ impl fmt::Display for RecoverySetting {
             One::VerifyLevel(level) => f.write_str(level.word()),
             One::VerifyTimeoutMs(ms) | One::KeepWindowMs(ms) => f.write_str(&show(ms)),
             One::Incrementals(count) | One::KeepAtLeast(count) => count.fmt(f),
+            One::FullBackupSchedule(schedule) | One::DifferentialBackupSchedule(schedule) => {
+                schedule.fmt(f)
+            }
             One::RtoMs(ms) | One::RpoMs(ms) | One::BackupAgeMs(ms) | One::VerificationAgeMs(ms) => {
                 match ms {
                     Some(ms) => f.write_str(&show(ms)),
@@ -357,6 +384,8 @@ mod tests {
         let mut settings = RecoverySettings::default();
         for (key, value) in [
             ("incrementals", "6"),
+            ("full_backup_schedule", "weekly sun 02:00"),
+            ("differential_backup_schedule", "daily 02:00"),
             ("verify_schedule", "0 3 * * sun"),
             ("verify_level", "archive"),
             ("verify_timeout", "90min"),

@@ -31,7 +31,8 @@ pub const CLUSTER_KEYS: &str = "mode, k, k_min, preset, zones.MEMBER, parameters
      standby.parameters.NAME, maximum_lag_on_failover, seal_patience, probe_limit, keep_standby_sessions, \
      accept_other_collations, \
      hba.NUMBER, ident.NUMBER, primary.hba.NUMBER …, slots.NAME, member_slots_ttl, standby_cluster, \
-     backup_schedule, incrementals, verify_schedule, verify_level, verify_timeout, prune_schedule, keep_window, \
+     backup_schedule, full_backup_schedule, differential_backup_schedule, \
+     incrementals, verify_schedule, verify_level, verify_timeout, prune_schedule, keep_window, \
      keep_at_least, rto, rpo, backup_age, verification_age, scrub_schedule, scrub_rate, corruption_policy";
 /// Keys of one member, for people.
 pub const MEMBER_KEYS: &str = "parameters.NAME, nofailover, failover_priority, noloadbalance, clonefrom, nosync, sync_priority, apply_delay, replicatefrom, nostream, tags.NAME";

@@ -64,3 +64,15 @@ fn under_way(now: BackupProgress) -> v1::Backup {
         ..v1::Backup::default()
     }
 }
+
+pub(super) fn requested_type(request: &v1::CreateBackupRequest) -> Result<BackupWish, Status> {
+    match (request.full, request.differential, request.incremental) {
+        (false, false, false) => Ok(BackupWish::Usual),
+        (true, false, false) => Ok(BackupWish::Full),
+        (false, true, false) => Ok(BackupWish::Differential),
+        (false, false, true) => Ok(BackupWish::Incremental),
+        _ => Err(Status::invalid_argument(
+            "only one of full, differential and incremental may be set",
+        )),
+    }
+}

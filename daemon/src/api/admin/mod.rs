@@ -21,8 +21,7 @@ use super::asks::{Asks, new_request_id};
 use super::settings::Wish;
 use super::topology::{self, DsnRole};
 use super::{
-    BackupControl, BackupWish, Collected, LocalControl, documents, explain, objectives, settings,
-    status,
+    BackupControl, Collected, LocalControl, documents, explain, objectives, settings, status,
 };
 use crate::board::{Foresight, LeaseView, TrySettings};
 use crate::secret::AdminToken;
@@ -454,11 +453,8 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<Self::CreateBackupStream>, Status> {
         self.authorize(&request)?;
-        let v1::CreateBackupRequest { by, full } = request.into_inner();
-        let wish = match full {
-            true => BackupWish::Full,
-            false => BackupWish::Usual,
-        };
+        let request = request.into_inner();
+        let (wish, by) = (backups::requested_type(&request)?, request.by);
         let Some(backups) = self.backups.clone() else {
             return Err(Status::failed_precondition(NO_REPOSITORY));
         };

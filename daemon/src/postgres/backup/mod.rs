@@ -1,6 +1,7 @@
 //! A base backup of the running server, primary or standby, as archives in a directory; and what makes
 //! the archive of WAL whole across a promotion.
 
+mod mode;
 mod pace;
 mod repository_identity;
 
@@ -48,51 +49,20 @@ impl Postgres {
         self.state_path(folder)
     }
 
-    /// Copies the running server into a new directory of ours, with the WAL that makes the copy
-    /// consistent. What an earlier attempt left there is removed first. `since`: `backup_manifest` of an earlier
-    /// backup; then only what changed after it is copied.
+    /// Copies the running server into `place`, with the WAL that makes the copy consistent. What an earlier
+    /// attempt left there is removed first.
     ///
     /// # Errors
-    /// No room; pg_basebackup failed, was ended by a fence, or says nothing of the WAL.
-    pub async fn base_backup(
-        &self,
-        folder: &str,
-        label: &str,
-        since: Option<&Path>,
-        progress: watch::Sender<Progress>,
-    ) -> Result<(PathBuf, BaseBackup), Error> {
-        let place = self.spool(folder);
-        let found = self
-            .copy_as_archives(&place, label, since, progress)
-            .await?;
-        Ok((place, found))
-    }
-
-    /// The same, into a directory that the caller names.
-    ///
-    /// # Errors
-    /// As above.
+    /// Not enough disk space; pg_basebackup failed, was ended by a fence, or reports no WAL range.
     pub async fn base_backup_into(
         &self,
         place: &Path,
         label: &str,
         progress: watch::Sender<Progress>,
     ) -> Result<BaseBackup, Error> {
-        self.copy_as_archives(place, label, None, progress).await
-    }
-
-    async fn copy_as_archives(
-        &self,
-        place: &Path,
-        label: &str,
-        since: Option<&Path>,
-        progress: watch::Sender<Progress>,
-    ) -> Result<BaseBackup, Error> {
         remove_tree(place)?;
         durable_file::make_directory(place, self.owner())?;
-        if since.is_none() {
-            self.require_room(place).await?;
-        }
+        self.require_room(place).await?;
         self.wait_for_new_tablespaces().await?;
         let options = self.options();
         let login = format!(
@@ -102,7 +72,7 @@ impl Postgres {
             options.superuser,
             options.member
         );
-        let mut arguments = vec![
+        let arguments = vec![
             format!("--dbname={login}"),
             format!("--pgdata={}", place.display()),
             "--format=tar".to_owned(),
@@ -116,9 +86,6 @@ impl Postgres {
             "--progress".to_owned(),
             "--verbose".to_owned(),
         ];
-        if let Some(manifest) = since {
-            arguments.push(format!("--incremental={}", manifest.display()));
-        }
         self.copy(arguments, place, progress).await?;
         describe(place)
     }
