@@ -24,6 +24,7 @@
 //! | `sql`, `tool`, `supervisor`, `version` | the ways in, and what differs between majors |
 
 mod access;
+mod archiver;
 mod aside;
 mod backup;
 mod basebackup;

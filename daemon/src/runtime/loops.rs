@@ -159,7 +159,8 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
     let copied = watch::Sender::new(Vec::new());
     let copies = copied.subscribe();
     let archiver = config.postgres.as_ref().map(|postgres| &postgres.archiver);
-    if archiver.is_some_and(|archiver| archiver.archive_command.is_some()) {
+    let has_archive_command = archiver.is_some_and(|archiver| archiver.archive_command.is_some());
+    if has_archive_command {
         let socket = backup::external::socket(&config.state_dir);
         built.beside.spawn(backup::external::check_epochs(
             socket,
@@ -240,6 +241,9 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         let start = released(hold.release.subscribe(), async move {
             chores.start();
             tokio::spawn(scrubs);
+            if has_archive_command {
+                tokio::spawn(chores.watch_archive_command());
+            }
             keeper.run(shutdown).await;
         });
         built.beside.spawn(start);

@@ -127,3 +127,33 @@ fn a_member_without_quorum_is_skipped_or_marked_stale() -> Result<()> {
     }
     cluster.finish()
 }
+
+#[test]
+fn a_failing_archive_command_is_reported_until_it_succeeds() -> Result<()> {
+    let mut cluster = Wanted::new("archive-check").members(2, 1).make()?;
+    let broken = cluster.folder.join("broken");
+    let command = format!(
+        "[postgres.parameters]\narchive_command = \"test ! -e {}\"",
+        broken.display()
+    );
+    for member in 0..2 {
+        cluster.edit_config(member, "[postgres.parameters]", &command)?;
+    }
+    cluster.start_all()?;
+    let primary = cluster.wait_healthy(PATIENCE)?;
+    let name = &cluster.members[primary].name;
+    let switch = "SELECT pg_create_restore_point('x'), pg_switch_wal()";
+    std::fs::write(&broken, "")?;
+    cluster.sql(primary, switch)?;
+    wait_check(
+        &cluster,
+        name,
+        "archive-command",
+        "failed",
+        "fails for 0000",
+    )?;
+    std::fs::remove_file(&broken)?;
+    cluster.sql(primary, switch)?;
+    wait_check(&cluster, name, "archive-command", "passed", "")?;
+    cluster.finish()
+}

@@ -1,6 +1,7 @@
 //! Chores beside the loop: durable probes, slots, foreign settings, the first checkpoint of an
 //! epoch. Each is bounded; none decides anything. What they find goes into the member's report.
 
+mod archive_command;
 mod sql_access;
 
 use std::collections::BTreeMap;
