@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::view::Seen;
-use crate::model::{ClusterState, MemberName, RecoverySetting};
+use crate::model::{ClusterState, MemberName, RecoverySetting, SettingsChange};
 
 use super::command::{Command, Rejected};
 
@@ -26,6 +26,15 @@ const LOG_DESTINATION: u32 = 2;
 /// From this version on, members scrub their data, and corruption is recorded.
 pub const INTEGRITY: u32 = 3;
 
+/// The recovery settings that a change carries, singly or in a whole document.
+fn recovery_settings(change: &SettingsChange) -> Vec<RecoverySetting> {
+    let whole = change
+        .whole
+        .iter()
+        .flat_map(|settings| settings.recovery.changed());
+    whole.chain(change.recovery.iter().cloned()).collect()
+}
+
 fn configures_integrity(settings: &[RecoverySetting]) -> bool {
     settings.iter().any(|setting| {
         matches!(
@@ -41,7 +50,9 @@ impl Command {
     /// The lowest feature version that applies this command with the same result as this build.
     pub fn feature_version(&self) -> u32 {
         match self {
-            Command::ChangeSettings { change, .. } if schedules_backup_types(&change.recovery) => {
+            Command::ChangeSettings { change, .. }
+                if schedules_backup_types(&recovery_settings(change)) =>
+            {
                 BLOCK_BACKUPS
             }
             Command::Form { settings, .. } | Command::Restored { settings, .. }
@@ -52,7 +63,9 @@ impl Command {
             Command::RequestScrub { .. }
             | Command::RecordCorruption { .. }
             | Command::ClearCorruption { .. } => INTEGRITY,
-            Command::ChangeSettings { change, .. } if configures_integrity(&change.recovery) => {
+            Command::ChangeSettings { change, .. }
+                if configures_integrity(&recovery_settings(change)) =>
+            {
                 INTEGRITY
             }
             Command::Form { settings, .. } | Command::Restored { settings, .. }
