@@ -181,7 +181,7 @@ impl Archive {
         objects.iter().filter_map(|it| names::hash_of(it)).collect()
     }
 
-    /// How large segments are, by the newest one whose beginning can be read; none without segments.
+    /// How large segments are, by a readable one at either end of the archive; none without segments.
     ///
     /// # Errors
     /// There are segments, and none can be read.
@@ -191,9 +191,12 @@ impl Archive {
     ) -> Result<Option<SegmentSize>, Error> {
         /// Damage is rare: a few are enough.
         const TRIES: usize = 5;
-        let segments = self.objects.iter().rev();
+        let segments = self.objects.iter().filter(|(name, _)| name.is_segment());
+        let samples: Vec<_> = (segments.clone().rev().take(TRIES))
+            .chain(segments.take(TRIES))
+            .collect();
         let mut last = Ok(None);
-        for (_, objects) in segments.filter(|(name, _)| name.is_segment()).take(TRIES) {
+        for (_, objects) in samples {
             for object in objects {
                 match read_header(repository, object).await {
                     Ok(found) => {
@@ -211,6 +214,31 @@ impl Archive {
         }
         last
     }
+}
+
+/// The WAL files that `prune` has set out to delete since a backup began. It may have been
+/// interrupted, so this only explains files that are missing. An invalid record explains nothing.
+pub(crate) async fn pruned_since(
+    repository: &Repository,
+    backup: &Manifest,
+) -> Result<BTreeSet<WalName>, Error> {
+    #[derive(Default, serde::Deserialize)]
+    struct Record {
+        wal: Vec<String>,
+    }
+    let directory = format!("{}/pruned", backup.database);
+    let began = jiff::Timestamp::from_millisecond(backup.began_unix_ms).unwrap_or_default();
+    let first = format!("{directory}/{}", began.strftime("%Y%m%d"));
+    let mut pruned = BTreeSet::new();
+    for name in repository.list(&directory).await? {
+        if name >= first
+            && let Some(text) = repository.get(&name).await?
+        {
+            let record: Record = serde_json::from_slice(&text).unwrap_or_default();
+            pruned.extend(record.wal.iter().flat_map(|name| WalName::parse(name)));
+        }
+    }
+    Ok(pruned)
 }
 
 /// The timeline whose history this is.

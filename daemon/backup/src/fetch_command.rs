@@ -32,6 +32,9 @@ pub struct Flags {
     /// Recovery goes along whatever timeline has begun on --timeline since, as the archive has them.
     #[arg(long, requires = "standby")]
     newest: bool,
+    /// The last segment that recovery replays. A later one that cannot be read counts as absent.
+    #[arg(long, value_name = "SEGMENT")]
+    until: Option<String>,
     /// The file's name.
     name: String,
     /// Where to.
@@ -58,8 +61,23 @@ pub async fn fetch(flags: &Flags) -> Result<bool> {
     }
     let ahead = (flags.ahead && name.is_segment()).then(|| Ahead::beside(&flags.path));
     let was_ahead = ahead.as_ref().is_some_and(|it| it.take(&name, &flags.path));
-    if !was_ahead && !fetch_now(flags, &name).await? {
-        return Ok(false);
+    if !was_ahead {
+        // PostgreSQL reads ahead of its target. The first eight digits are the timeline.
+        let is_after = |last: &String| {
+            last.get(8..)
+                .is_some_and(|last| Some(last) < flags.name.get(8..))
+        };
+        match fetch_now(flags, &name).await {
+            Ok(true) => {}
+            Err(error) if name.is_segment() && flags.until.as_ref().is_some_and(is_after) => {
+                eprintln!(
+                    "clusterd-backup: ignoring {}, which is after the target: {error:#}",
+                    flags.name
+                );
+                return Ok(false);
+            }
+            other => return other,
+        }
     }
     if let Some(ahead) = ahead {
         // Without it recovery is slower, and as right.

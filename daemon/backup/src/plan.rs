@@ -27,7 +27,7 @@ pub struct Plan {
     pub tablespaces: Places,
     /// How much the backup unpacks to. Unit: bytes.
     pub bytes: u64,
-    /// Why other backups cannot be used.
+    /// Why other backups and timelines are not used.
     pub passed_over: Vec<String>,
 }
 
@@ -71,6 +71,8 @@ pub async fn plan(repository: &Repository, asked: Wanted<'_>) -> Result<Plan, Er
         .filter(|_| combine.is_some())
         .chain([chosen]);
     require_room(asked.into, bytes, all, &tablespaces)?;
+    let damaged = listed.damaged.iter().map(|error| archive::chain(error));
+    let passed_over = damaged.chain(route.alternatives.clone()).collect();
     Ok(Plan {
         tablespaces,
         route,
@@ -78,7 +80,7 @@ pub async fn plan(repository: &Repository, asked: Wanted<'_>) -> Result<Plan, Er
         combine,
         into: asked.into.to_owned(),
         bytes,
-        passed_over: listed.damaged.iter().map(|it| archive::chain(it)).collect(),
+        passed_over,
     })
 }
 

@@ -12,6 +12,7 @@ mod cataloguer;
 mod copier;
 mod coverage;
 pub mod external;
+mod final_wal;
 mod identity;
 mod keeper;
 mod parent;
@@ -136,6 +137,7 @@ pub fn start(place: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<St
         told,
         known: Mutex::default(),
     });
+    runtime.spawn(final_wal::run(Arc::clone(&shelf), place.durable.clone()));
     let archiver = Archiver {
         teller: Arc::clone(&teller),
         shelf: Arc::clone(&shelf),

@@ -65,6 +65,11 @@ impl Postgres {
         Shelf::Restored.of(&self.options().data_dir)
     }
 
+    /// The pre-restore data directory.
+    pub fn aside_place(&self) -> PathBuf {
+        Shelf::Aside.of(&self.options().data_dir)
+    }
+
     /// What `clusterd-backup rebuild` is told for that copy.
     pub fn restored_arguments(&self) -> Vec<String> {
         self.rebuild_arguments(Shelf::Restored.word())

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_core::model::{CataloguedBackup, Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Archive, IN_FLIGHT};
+use crate::archive::{self, Archive, IN_FLIGHT};
 use crate::audit::{self, Question};
 use crate::lineage::{self, SegmentSize};
 use crate::manifest::{self, Manifest};
@@ -72,7 +72,7 @@ impl Survey {
 pub struct Held {
     /// Complete backups.
     pub backups: Vec<Manifest>,
-    /// Those that people keep: what they need is theirs, later WAL may be gone.
+    /// Those that are kept without their later WAL: by a pin, or for an incremental backup.
     pub pinned: BTreeSet<String>,
     /// The archive.
     pub archive: Archive,
@@ -100,6 +100,7 @@ pub async fn look(
             size: archive.segment_size(repository).await?,
             archive,
         };
+        exempt_pruned_bases(repository, &mut held).await?;
         // Without the server's progress, only time tells a gap from an upload that is still running.
         let newest = held
             .archive
@@ -137,6 +138,34 @@ pub async fn look(
     Err(Error::Refused(
         "backups were pruned each time while it was looked".to_owned(),
     ))
+}
+
+/// Retention keeps a backup that another one builds on, but not the WAL between them.
+async fn exempt_pruned_bases(repository: &Repository, held: &mut Held) -> Result<(), Error> {
+    let needed: BTreeSet<&String> = held.backups.iter().flat_map(Manifest::builds_on).collect();
+    let bases: Vec<&Manifest> = held
+        .backups
+        .iter()
+        .filter(|backup| needed.contains(&backup.id))
+        .collect();
+    let oldest = bases.iter().min_by_key(|backup| backup.began_unix_ms);
+    let (Some(oldest), Some(size)) = (oldest, held.size) else {
+        return Ok(());
+    };
+    let pruned = archive::pruned_since(repository, oldest).await?;
+    for backup in bases {
+        let question = Question {
+            backup,
+            until: None,
+            archived: None,
+            size,
+        };
+        let missing = audit::trace(&held.archive, question).missing;
+        if missing.iter().any(|name| pruned.contains(name)) {
+            held.pinned.insert(backup.id.clone());
+        }
+    }
+    Ok(())
 }
 
 fn ids(backups: &[Manifest]) -> BTreeSet<&str> {

@@ -1,7 +1,7 @@
 //! Reads the archived WAL that leads to one timeline. Every method may block.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -9,7 +9,7 @@ use cluster_core::model::{Lsn, TimelineId};
 use tokio::runtime::Handle;
 
 use super::events::{self, Event};
-use crate::archive::{Archive, chain};
+use crate::archive::{self, Archive, chain};
 use crate::lineage::{self, Segment, SegmentSize, Stretch};
 use crate::names::WalName;
 use crate::wal_reader::{self, Record, Segments};
@@ -23,6 +23,8 @@ pub(super) struct Source {
     pub repository: Repository,
     pub archive: Archive,
     pub size: SegmentSize,
+    /// The segments that `prune` deleted.
+    pub pruned: BTreeSet<WalName>,
     database: u64,
     major: u32,
     /// `pg_wal` of the unpacked backup, which recovery reads where the archive has no segment.
@@ -41,7 +43,10 @@ impl Source {
                 .await?
                 .unwrap_or_default(),
         };
+        let mut pruned = archive::pruned_since(repository, backup).await?;
+        pruned.retain(|name| name.is_segment() && !archive.objects.contains_key(name));
         Ok(Source {
+            pruned,
             repository: repository.clone(),
             archive,
             size,
@@ -77,6 +82,7 @@ impl Source {
                 size: self.size.bytes(),
             },
             cached: RefCell::default(),
+            failures: RefCell::default(),
             _directory: directory,
         })
     }
@@ -90,6 +96,8 @@ pub(super) struct Line<'a> {
     pub archived: BTreeSet<u64>,
     files: Segments,
     cached: RefCell<VecDeque<PathBuf>>,
+    /// A fetch is not repeated, or a search could pass a record that was cut off by its failure.
+    failures: RefCell<BTreeMap<u64, String>>,
     _directory: tempfile::TempDir,
 }
 
@@ -116,6 +124,20 @@ impl Line<'_> {
     pub fn end(&self) -> u64 {
         let after_last = self.archived.last().map_or(0, |last| last + 1);
         after_last.max(self.number(self.fork()))
+    }
+
+    /// The complete segments from `from` on, and the incomplete one after them.
+    pub fn available(&self, from: Lsn) -> impl DoubleEndedIterator<Item = u64> {
+        let first = self.number(from);
+        self.archived
+            .range(first..)
+            .copied()
+            .chain([self.end().max(first)])
+    }
+
+    pub fn is_pruned(&self, number: u64) -> bool {
+        self.name(number)
+            .is_ok_and(|name| self.source.pruned.contains(&name))
     }
 
     /// Where this timeline starts.
@@ -184,7 +206,12 @@ impl Line<'_> {
         number: u64,
         visit: &mut dyn FnMut(&Record) -> io::Result<()>,
     ) -> Result<(), Error> {
-        let fetch = |number| self.fetch(number).map(drop);
+        // A record that continues in an unreadable segment is left out. Visiting that one fails.
+        let fetch = |number| {
+            self.fetch(number)
+                .map(drop)
+                .map_err(|_| io::ErrorKind::NotFound.into())
+        };
         let mut read = || {
             if self.fetch(number)? {
                 let is_valid = wal_reader::visit_segment(
@@ -212,6 +239,15 @@ impl Line<'_> {
 
     /// False if no part of the segment is available.
     fn fetch(&self, number: u64) -> io::Result<bool> {
+        if let Some(failure) = self.failures.borrow().get(&number) {
+            return Err(io::Error::other(failure.clone()));
+        }
+        self.fetch_once(number).inspect_err(|error| {
+            self.failures.borrow_mut().insert(number, chain(error));
+        })
+    }
+
+    fn fetch_once(&self, number: u64) -> io::Result<bool> {
         let size = self.source.size;
         let begin = size.begin(number);
         let file = self.files.path(begin);
