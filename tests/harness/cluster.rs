@@ -748,9 +748,14 @@ impl Cluster {
     /// # Errors
     /// Refused.
     pub fn sql(&self, member: usize, sql: &str) -> Result<Vec<String>> {
-        let config = self
+        self.sql_in(member, "postgres", sql)
+    }
+
+    pub(crate) fn sql_in(&self, member: usize, database: &str, sql: &str) -> Result<Vec<String>> {
+        let mut config = self
             .login()
             .config(&self.members[member].host.address, POSTGRES_PORT);
+        config.dbname(database);
         let statement = sql.to_owned();
         let answer = self.run(async move {
             let client = sql::connect(&config, Duration::from_secs(3)).await?;

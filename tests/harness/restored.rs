@@ -15,6 +15,8 @@ use crate::{Cluster, PATIENCE};
 pub struct Restored<'a> {
     cluster: &'a Cluster,
     folder: PathBuf,
+    /// What the restore printed.
+    pub output: String,
 }
 
 impl Cluster {
@@ -24,20 +26,20 @@ impl Cluster {
     /// The restore failed, with what it said and what is in the archive.
     pub fn restore(&self, name: &str, target: &[&str]) -> Result<Restored<'_>> {
         let home = self.folder.join("restored");
-        if !home.exists() {
-            std::fs::create_dir(&home)?;
-            give_to_postgres(&home)?;
-        }
+        std::fs::create_dir_all(&home)?;
+        give_to_postgres(&home)?;
         let folder = home.join(name);
         let mut command = self.clients.command_as_postgres(&self.backup_program());
         command.arg("restore").args(self.repository_arguments());
         command.arg("--into").arg(&folder);
         command.arg("--start").arg("--bin-dir");
         command.arg(&self.members[0].bin).args(target);
-        Host::run(command).with_context(|| format!("in the archive: {:?}", self.archived()))?;
+        let output =
+            Host::run(command).with_context(|| format!("in the archive: {:?}", self.archived()))?;
         Ok(Restored {
             cluster: self,
             folder,
+            output,
         })
     }
 
@@ -81,9 +83,16 @@ impl Restored<'_> {
     /// # Errors
     /// It refused.
     pub fn sql(&self, sql: &str) -> Result<Vec<String>> {
+        self.sql_in("postgres", sql)
+    }
+
+    pub(crate) fn sql_in(&self, database: &str, sql: &str) -> Result<Vec<String>> {
         let mut command = self.command("psql");
+        // A lock that was held at the target is never released.
+        command.env("PGOPTIONS", "-c lock_timeout=30s");
+        command.args(["-U", &self.cluster.login().user]);
         command.args(["-X", "-A", "-t", "-c", sql]);
-        command.arg(format!("host={} dbname=postgres", self.folder.display()));
+        command.arg(format!("host={} dbname={database}", self.folder.display()));
         Ok(Host::run(command)?.lines().map(str::to_owned).collect())
     }
 

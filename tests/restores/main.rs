@@ -1,67 +1,52 @@
-//! `cargo xtask restores`: random points in time across failovers, each restored and compared with what
-//! clients were told.
+//! `cargo xtask restores`: the restore campaign.
 
-use std::process::ExitCode;
-
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Parser;
-use cluster_tests::points::{self, Campaign};
+use cluster_tests::points::{self, Campaign, Event};
 
-/// Random points in time across failovers.
+/// Restore random targets from a seeded history, and check every copy and every refusal.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask restores")]
 struct Arguments {
-    /// How many copies are restored.
+    /// The number of targets to restore. Each round records about 75.
     #[arg(long, default_value_t = 100)]
     points: usize,
-    /// How often the primary's host is lost.
-    #[arg(long, default_value_t = 10)]
-    failovers: u32,
-    /// A base backup after so many failovers, besides the first one.
-    #[arg(long, default_value_t = 3)]
-    backup_every: u32,
-    /// Which points.
+    /// Rounds of backups, a parameter change, a failover, an outage, a restore and pruning.
+    #[arg(long, default_value_t = 2)]
+    rounds: u32,
+    /// The major version of PostgreSQL [default: the distribution's]
+    #[arg(long)]
+    major: Option<u32>,
+    /// Selects the fixture's variant, the order of events and the targets.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-fn main() -> Result<ExitCode> {
-    let arguments = Arguments::parse();
-    let campaign = Campaign {
-        failovers: arguments.failovers,
-        points: arguments.points,
-        backup_every: arguments.backup_every.max(1),
-        seed: arguments.seed,
-    };
-    let outcome = points::run("restores", &campaign, &|line| println!("{line}"))?;
-    println!(
-        "rows acknowledged: {}, timelines: {}, base backups: {}, points noted: {}",
-        outcome.rows, outcome.timelines, outcome.backups, outcome.noted
-    );
+fn main() -> Result<()> {
+    let Arguments {
+        points,
+        rounds,
+        major,
+        seed,
+    } = Arguments::parse();
+    let events = Event::schedule(rounds, seed);
+    let outcome = points::run(&Campaign {
+        events,
+        points,
+        major,
+        seed,
+    })?;
+    for (category, count) in &outcome.counts {
+        println!("{count:4}  {category}");
+    }
     for finding in &outcome.findings {
         println!("WRONG: {finding}");
     }
-    if let (Some(longest), middle) = (outcome.times.last(), outcome.times.len() / 2) {
-        println!(
-            "copies restored: {}, wrong: {}; one took {:.2} s (p50), {:.2} s (longest)",
-            outcome.restored,
-            outcome.findings.len(),
-            outcome.times[middle].as_secs_f64(),
-            longest.as_secs_f64()
-        );
-    }
-    // Fewer than were asked for show less than was asked for.
-    let is_good = outcome.findings.is_empty() && outcome.restored >= arguments.points;
-    println!(
-        "{}; repeat: cargo xtask restores --points {} --failovers {} --backup-every {} --seed {}",
-        if is_good { "good" } else { "NOT GOOD" },
-        arguments.points,
-        arguments.failovers,
-        arguments.backup_every,
-        arguments.seed
+    ensure!(
+        outcome.findings.is_empty(),
+        "{} findings with seed {seed}",
+        outcome.findings.len()
     );
-    Ok(match is_good {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    })
+    println!("All {points} targets were exact or refused with the true reason.");
+    Ok(())
 }

@@ -9,7 +9,6 @@ use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::write_private;
 use cluster_tests::host::Host;
 use cluster_tests::member::give_to_postgres;
-use cluster_tests::points::{self, Campaign};
 use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
 use serde_json::Value;
 
@@ -359,23 +358,6 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
     let found = room.restore(&["--latest"])?;
     ensure!(found == ["1 100 100"], "{found:?}");
     room.cluster.finish()
-}
-
-/// A short run of `cargo xtask restores`.
-#[test]
-fn copies_restored_to_random_points_across_failovers_hold_exactly_what_was_committed() -> Result<()>
-{
-    let campaign = Campaign {
-        failovers: 2,
-        points: 8,
-        backup_every: 2,
-        seed: 1,
-    };
-    let outcome = points::run("points", &campaign, &|line| println!("{line}"))?;
-    ensure!(outcome.findings.is_empty(), "{:#?}", outcome.findings);
-    ensure!(outcome.restored == campaign.points, "{outcome:?}");
-    ensure!(outcome.timelines == 3, "{outcome:?}");
-    Ok(())
 }
 
 /// What a verification says of a repository that is good, of one that is not, and of one that was pruned.

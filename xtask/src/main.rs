@@ -69,9 +69,9 @@ enum Command {
     },
     /// Switch off one rule of safety after the other, and see that a test notices.
     Mutants(mutants::Wanted),
-    /// Random points in time across failovers, each restored and compared with what clients were told.
+    /// Restore random targets from a seeded history, and check every copy and every refusal.
     Restores {
-        /// For example `--points 100 --failovers 10 --seed 7`.
+        /// For example `--points 100 --rounds 2 --seed 7`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },

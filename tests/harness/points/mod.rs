@@ -1,158 +1,196 @@
-//! Points in time: while writers write and primaries die, moments are noted in every way a restore can
-//! be told to stop; afterwards a copy is restored to each, and must hold exactly what was committed.
+//! The restore campaign: builds a seeded history on the production-like fixture, then restores random
+//! targets and compares each copy with what the primary held at that target.
 
-mod judge;
-mod taker;
+mod content;
+mod events;
+mod inventory;
+mod oracle;
+mod recorder;
 
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::SliceRandom;
 
+use crate::production::{Application, Profile};
 use crate::writer::clock;
-use crate::{Cluster, PATIENCE, Wanted, Writers, wait_until};
+use crate::{Cluster, Wanted};
+use content::Content;
+pub use events::Event;
+use inventory::Inventory;
+use oracle::{Kind, Point};
+use recorder::Recorder;
 
-pub use judge::judge;
-pub use taker::{Point, Taker, Target};
-
-/// Rows and points that each reign must see, so that points lie in all of them.
-const ROWS: usize = 100;
-const POINTS: usize = 4;
-
-/// What to do.
-#[derive(Clone, Copy, Debug)]
+/// The parameters of a run.
+#[derive(Clone, Debug)]
 pub struct Campaign {
-    /// How often the primary's host is lost.
-    pub failovers: u32,
-    /// How many copies are restored.
+    /// What happens to the cluster, in order.
+    pub events: Vec<Event>,
+    /// The number of targets to restore.
     pub points: usize,
-    /// A base backup after so many failovers, and one at the start.
-    pub backup_every: u32,
-    /// Which of the points that were noted, and when they are.
+    /// The major version of PostgreSQL, if not the distribution's.
+    pub major: Option<u32>,
+    /// Selects the fixture's variant, the data changes and the targets.
     pub seed: u64,
 }
 
-/// What was seen.
+/// The result of a run.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Acknowledged rows.
-    pub rows: usize,
-    /// Base backups.
-    pub backups: usize,
-    /// Timelines that acknowledged rows.
-    pub timelines: usize,
-    /// Points that were noted.
-    pub noted: usize,
-    /// Copies that were restored.
-    pub restored: usize,
-    /// How long a restore took, from the command to a copy that answers, in order.
-    pub times: Vec<Duration>,
-    /// What is wrong; empty when every copy holds what it should.
+    /// The number of correct results in each category.
+    pub counts: BTreeMap<String, usize>,
+    /// Wrong copies, untrue refusals and false alarms.
     pub findings: Vec<String>,
 }
 
-/// Runs it; `say` is told how far it is.
+/// The number of concurrent restores.
+const JOBS: usize = 3;
+
+const FROM_INCREMENTAL: &str = "exact, from an incremental backup";
+
+/// Runs a campaign and prints its progress.
 ///
 /// # Errors
-/// The cluster or the harness; a copy that holds the wrong rows is a finding, not an error.
-pub fn run(name: &str, campaign: &Campaign, say: &dyn Fn(&str)) -> Result<Outcome> {
-    let mut cluster = Wanted::new(name).repository().start()?;
+/// The history could not be built. A wrong restore is a finding, not an error.
+pub fn run(campaign: &Campaign) -> Result<Outcome> {
+    let mut wanted = Wanted::new("restores").repository().production(Profile {
+        long_seconds: 2,
+        ..Profile::from_seed(campaign.seed)
+    });
+    wanted.major = campaign.major;
+    let cluster = wanted.start()?;
+    cluster.ctl(&["settings", "set", "--yes", "incrementals=6"])?;
+    cluster.make_table()?;
+    let mut options = cluster.writer_options(2);
+    options.pause = Duration::from_millis(100);
+    let (writers, application) = (cluster.writers(&options), Application::start(&cluster)?);
+    let mut recorder = Recorder::new(cluster, StdRng::seed_from_u64(campaign.seed))?;
+    for &event in &campaign.events {
+        log(&format!("{event:?}"));
+        recorder
+            .apply(event)
+            .with_context(|| format!("{event:?}"))?;
+    }
+    drop((writers.stop(), application));
+    recorder.finish()?;
+
     let mut outcome = Outcome::default();
-    cluster.ctl(&["backup", "create"])?;
-    outcome.backups += 1;
-    let writers = cluster.start_writers(4)?;
-    let primary = cluster.wait_primary(PATIENCE)?;
-    cluster.sql(primary, taker::TABLE)?;
-    let (options, seed) = (cluster.writer_options(1), campaign.seed);
-    let taker = cluster.run(async move { Taker::start(options, seed) });
-    for round in 1..=campaign.failovers {
-        wait_for_more(&writers, &taker)?;
-        let old = cluster.wait_primary(PATIENCE)?;
-        cluster.members[old].kill_host()?;
-        cluster.wait_other_primary(old, PATIENCE)?;
-        cluster.members[old].start()?;
-        cluster.wait_healthy(PATIENCE)?;
-        say(&format!(
-            "{:7.2} s  {round}: {} lost; {} rows, {} points",
-            clock().as_secs_f64(),
-            cluster.members[old].name,
-            writers.count(),
-            taker.count()
-        ));
-        if round % campaign.backup_every == 0 {
-            cluster.ctl(&["backup", "create"])?;
-            outcome.backups += 1;
-        }
+    if let Err(error) = recorder.tool("audit", &[]) {
+        outcome.findings.push(format!("{error:#}"));
     }
-    wait_for_more(&writers, &taker)?;
-    let points = taker.stop();
-    let history = writers.stop();
-    cluster.wait_archived()?;
-    outcome.rows = history.rows.len();
-    outcome.timelines = history.timelines().len();
-    outcome.noted = points.len();
-    for (number, point) in choose(&points, campaign.seed, campaign.points) {
-        let began = Instant::now();
-        let [flag, value] = point.target.flags();
-        match held(&cluster, number, &flag, &value) {
-            Ok(found) => {
-                let wrong = judge(&history, point, &found);
-                let wrong = wrong.into_iter().map(|it| format!("{flag} {value}: {it}"));
-                outcome.findings.extend(wrong);
+    let rng = &mut StdRng::seed_from_u64(campaign.seed);
+    let chosen = choose(&recorder.points, campaign.points, rng)?;
+    for result in check_all(&recorder.cluster, &recorder.inventory, &chosen) {
+        match result {
+            Ok(categories) => {
+                for category in categories {
+                    *outcome.counts.entry(category).or_default() += 1;
+                }
             }
-            Err(error) => outcome.findings.push(format!("{flag} {value}: {error:#}")),
-        }
-        outcome.times.push(began.elapsed());
-        outcome.restored += 1;
-        if outcome.restored % 10 == 0 {
-            say(&format!(
-                "{:7.2} s  {} copies restored, {} findings",
-                clock().as_secs_f64(),
-                outcome.restored,
-                outcome.findings.len()
-            ));
+            Err(error) => outcome.findings.push(format!("{error:#}")),
         }
     }
-    outcome.times.sort();
-    cluster.finish()?;
+    if !outcome.counts.contains_key(FROM_INCREMENTAL) {
+        outcome
+            .findings
+            .push("no incremental backup was restored".to_owned());
+    }
+    outcome
+        .findings
+        .extend(recorder.cluster.unexpected_errors());
+    if outcome.findings.is_empty() {
+        recorder.cluster.finish()?;
+    }
     Ok(outcome)
 }
 
-fn wait_for_more(writers: &Writers, taker: &Taker) -> Result<()> {
-    let (rows, points) = (writers.count() + ROWS, taker.count() + POINTS);
-    wait_until("rows and points in this reign", PATIENCE, || {
-        match (writers.count(), taker.count()) {
-            (seen, noted) if seen >= rows && noted >= points => Ok(()),
-            seen => Err(format!("{seen:?}, not {rows} and {points}")),
-        }
+fn log(line: &str) {
+    println!("{:4} s  {line}", clock().as_secs());
+}
+
+/// Random points, taking each kind in turn so that the rare ones are included.
+fn choose<'a>(points: &'a [Point], count: usize, rng: &mut StdRng) -> Result<Vec<&'a Point>> {
+    ensure!(
+        count <= points.len(),
+        "the history has only {} targets; add rounds",
+        points.len()
+    );
+    let mut points: Vec<&Point> = points.iter().collect();
+    points.shuffle(rng);
+    let mut seen = BTreeMap::<Kind, usize>::new();
+    points.sort_by_cached_key(|point| *seen.entry(point.kind).and_modify(|n| *n += 1).or_default());
+    points.truncate(count);
+    Ok(points)
+}
+
+fn check_all(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    points: &[&Point],
+) -> Vec<Result<Vec<String>>> {
+    let check_share = |job: usize| -> Vec<_> {
+        let share = points.iter().enumerate().skip(job).step_by(JOBS);
+        share
+            .map(|(number, point)| {
+                let target = format!("{:?} {}", point.kind, point.arguments().join(" "));
+                let result = check(cluster, inventory, point, &number.to_string());
+                match &result {
+                    Ok(categories) => log(&format!("{target}: {}", categories[0])),
+                    Err(error) => log(&format!("{target}: WRONG: {error:#}")),
+                }
+                result.context(target)
+            })
+            .collect()
+    };
+    std::thread::scope(|scope| {
+        let jobs: [_; JOBS] = std::array::from_fn(|job| scope.spawn(move || check_share(job)));
+        jobs.into_iter()
+            .flat_map(|job| job.join().expect("a check does not panic"))
+            .collect()
     })
 }
 
-/// The rows of a copy.
-fn held(cluster: &Cluster, number: usize, flag: &str, value: &str) -> Result<BTreeSet<(u32, i64)>> {
-    let copy = cluster.restore(&format!("point-{number}"), &[flag, value])?;
-    let lines = copy.sql("SELECT writer || ' ' || number FROM written")?;
-    copy.remove()?;
-    let row = |line: &String| {
-        let (writer, number) = line.split_once(' ').context("two numbers")?;
-        anyhow::Ok((writer.parse()?, number.parse()?))
+/// Restores one target; returns the categories of a correct result.
+fn check(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    point: &Point,
+    name: &str,
+) -> Result<Vec<String>> {
+    let arguments = point.arguments();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let copy = match cluster.restore(name, &arguments) {
+        Ok(copy) => copy,
+        Err(error) => {
+            let message = error.root_cause().to_string();
+            let reason = point.true_reason(&message, inventory).context(message)?;
+            return Ok(vec![format!("refused, {reason}")]);
+        }
     };
-    let rows: Result<BTreeSet<_>> = lines.iter().map(row).collect();
-    match rows {
-        Ok(rows) if rows.len() == lines.len() => Ok(rows),
-        Ok(_) => bail!("a row is there twice"),
-        Err(error) => Err(error),
+    let found = Content::read(|database, sql| copy.sql_in(database, sql));
+    let (index, output) = (
+        copy.sql_in("postgres", content::CHECK_INDEX),
+        copy.output.clone(),
+    );
+    copy.remove()?;
+    index
+        .and_then(|_| point.require_exact(&found?))
+        .context(output.clone())?;
+    let mut categories = vec![
+        "exact".to_owned(),
+        format!("exact, target {:?}", point.kind),
+    ];
+    if point.is_abandoned {
+        categories.push("exact, on an abandoned timeline".to_owned());
     }
-}
-
-/// Some of the points with their numbers, in the order they were noted.
-fn choose(points: &[Point], seed: u64, count: usize) -> Vec<(usize, &Point)> {
-    let numbers: Vec<usize> = (0..points.len()).collect();
-    let mut dice = StdRng::seed_from_u64(seed);
-    let mut chosen: Vec<usize> = numbers.sample(&mut dice, count).copied().collect();
-    chosen.sort_unstable();
-    chosen.into_iter().map(|it| (it, &points[it])).collect()
+    let mut backups = inventory.backups.iter();
+    if backups
+        .any(|(id, backup)| backup.is_incremental && output.contains(&format!("From backup {id} ")))
+    {
+        categories.push(FROM_INCREMENTAL.to_owned());
+    }
+    Ok(categories)
 }
