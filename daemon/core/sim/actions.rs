@@ -489,7 +489,15 @@ impl World {
                     .data
                     .as_ref()
                     .map(|data| data.end);
-                if end == Some(flushed) {
+                // The primary keeps writing its own records, so the target is always one behind.
+                let nudge = if self.nodes[node].postgres.commits.is_some() {
+                    crate::sync::NUDGE_BYTES
+                } else {
+                    0
+                };
+                if let Some(flushed) =
+                    end.filter(|end| *end == flushed || end.0 + nudge == flushed.0)
+                {
                     self.nodes[node].mind.drained = Some((request.clone(), flushed));
                     return None;
                 }

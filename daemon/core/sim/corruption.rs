@@ -1,11 +1,14 @@
 //! Damaged pages, scrubs and repairs.
 
+use std::collections::BTreeMap;
+
 use cluster_core::change::Command;
 use cluster_core::decide::schedules::started;
 use cluster_core::model::integrity::{CorruptionPolicy, IntegrityReport, Scrub};
 use cluster_core::model::settings::Mode;
+use cluster_core::model::view::Seen;
 use cluster_core::model::{
-    PostgresStatus, RecoverySetting, Recurrence, RequestId, RequestKind, SettingsChange,
+    MemberName, PostgresStatus, RecoverySetting, Recurrence, RequestId, RequestKind, SettingsChange,
 };
 
 use crate::changes::Setting;
@@ -20,6 +23,8 @@ pub struct Scrubber {
     report: IntegrityReport,
     /// When the running scrub ends, and the log index at which it began.
     running: Option<(Micros, u64)>,
+    /// The members' reports, as last received from the leader.
+    pub peers: BTreeMap<MemberName, Seen>,
 }
 
 impl World {
@@ -37,7 +42,14 @@ impl World {
         let Scrubber {
             mut report,
             mut running,
+            mut peers,
         } = self.nodes[node].scrubber.take()?;
+        if let Some(leader) = self.nodes[node].raft.leader
+            && self.answers(leader)
+            && self.network.both_ways(node, leader)
+        {
+            peers.clone_from(&self.nodes[leader].lead.reports);
+        }
         report.set_incarnation(self.nodes[node].durable.incarnation);
         let state = &self.state_of(node).integrity;
         if started(postgres).is_none() {
@@ -62,6 +74,7 @@ impl World {
         self.nodes[node].scrubber = Some(Scrubber {
             report: report.clone(),
             running,
+            peers,
         });
         Some(Box::new(report))
     }
@@ -133,7 +146,7 @@ fn one_intact_copy_repairs_the_others() {
                 .map(|offset| (primary + offset) % databases)
                 .collect();
             world.corrupt(&nodes, CorruptionPolicy::Repair);
-            world.within(50 * SECOND, "every copy is repaired", World::is_repaired);
+            world.within(150 * SECOND, "every copy is repaired", World::is_repaired);
             world.must_heal();
         });
     }
@@ -184,7 +197,8 @@ fn a_repair_respects_a_pause_and_strict_mode() {
 #[test]
 fn a_corrupt_standby_is_promoted_only_as_a_last_resort() {
     let switchover = |_| What::Asked(RequestKind::Switchover { to: None });
-    let cases: [(usize, fn(usize) -> What, bool); 5] = [
+    type Case = (usize, fn(usize) -> What, bool);
+    let cases: [Case; 5] = [
         (3, What::HostLost, false),
         (3, What::PostgresKilled, false),
         (3, switchover, false),

@@ -241,7 +241,10 @@ impl World {
             spent_donor: None,
             spent_source: None,
             clones_in_place: false,
-            reports: &NO_REPORTS,
+            reports: host
+                .scrubber
+                .as_ref()
+                .map_or(&NO_REPORTS, |scrubber| &scrubber.peers),
             cannot_read_wal: false,
         }
     }

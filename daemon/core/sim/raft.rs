@@ -130,7 +130,7 @@ impl Truth {
         for state in [next, &mut self.shadow] {
             state
                 .requests
-                .retain(|_, request| is_rolling || request.is_open());
+                .retain(|_, request| is_rolling || request.is_open() || request.is_repair());
             let revisions = state.settings_log.len();
             state.settings_log.drain(..revisions.saturating_sub(1));
         }

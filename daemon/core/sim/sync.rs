@@ -14,6 +14,9 @@ use crate::mistakes::Mutant;
 use crate::network::{MS, Micros, SECOND};
 use crate::world::World;
 
+/// The WAL that a primary with synchronous standbys writes by itself in each tick.
+pub const NUDGE_BYTES: u64 = 8;
+
 /// So much may be written and not confirmed yet in a healthy cluster: some three seconds' worth.
 const UNCONFIRMED: u64 = 50_000;
 
@@ -251,7 +254,7 @@ impl World {
             return;
         };
         // The nudge: something to confirm, also before clients come in.
-        data.end.0 += 8;
+        data.end.0 += NUDGE_BYTES;
         for sender in commits.senders.values_mut() {
             sender.is_connected &= connected & (1 << sender.node) != 0;
             if !sender.is_connected {
