@@ -88,6 +88,8 @@ impl World {
 
     /// Scrubs every member, then damages `nodes`. Only the first of them notices.
     fn corrupt(&mut self, nodes: &[usize], policy: CorruptionPolicy) {
+        // A failed observation cancels a switchover.
+        self.plan.is_clear_sighted = true;
         for node in &mut self.nodes {
             node.scrubber = Some(Scrubber::default());
         }

@@ -75,7 +75,10 @@ fn deadline(view: &ClusterView, reign: &Reign, report: &MemberReport) -> Duratio
 
 /// Why the holder of the ended epoch is granted again only as a last resort.
 pub(super) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
-    match view.state.own_reign()?.ended_because.as_deref()? {
+    let epoch = view.state.own_reign()?;
+    match epoch.ended_because.as_deref()? {
+        // A record that it wrote after the drain must not bring it back.
+        "switchover" if view.is_corrupt(&epoch.holder) => Some("its data is corrupt"),
         REPLICATION_LOST => Some("it alone had lost its standbys"),
         PROMOTION_STALLED => Some(NOT_IN_TIME),
         _ => None,
