@@ -396,6 +396,9 @@ mod tests {
             ("rpo", "90s"),
             ("backup_age", "26h"),
             ("verification_age", "169h"),
+            ("scrub_schedule", "weekly sun 03:00"),
+            ("scrub_rate", "8MB"),
+            ("corruption_policy", "repair"),
         ] {
             let one = RecoverySetting::read(key, value).expect(key).expect(value);
             assert_eq!((one.key(), one.to_string().as_str()), (key, value));
@@ -424,6 +427,8 @@ mod tests {
             ("keep_at_least", "-1"),
             ("incrementals", "many"),
             ("prune_schedule", "sometimes"),
+            ("scrub_rate", "fast"),
+            ("corruption_policy", "ignore"),
         ] {
             assert!(RecoverySetting::read(key, value).expect(key).is_err());
         }
