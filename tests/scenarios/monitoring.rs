@@ -24,10 +24,6 @@ const SPECIAL: &[(&str, &str)] = &[
         "clusterd_last_failover_seconds",
         "told by the daemon that led during a change of the primary, likewise",
     ),
-    (
-        "clusterd_scrub_time",
-        "served after a scrub: see corruption.rs",
-    ),
     ("clusterd_archive_audit_time", AUDITED),
     ("clusterd_archive_missing_segments", AUDITED),
     ("clusterd_archive_problems", AUDITED),
