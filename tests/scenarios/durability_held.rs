@@ -6,6 +6,8 @@ use cluster_tests::member::signal;
 use cluster_tests::writer::clock;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 use nix::sys::signal::Signal;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
@@ -88,6 +90,38 @@ fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() ->
     let (history, outage) = drill.end_complete(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     ensure!(history.changes_of_primary() > 0, "no other primary");
+    cluster.finish()
+}
+
+#[test]
+fn a_paused_standby_seals_after_a_transient_wal_read_error() -> Result<()> {
+    let mut cluster = Wanted::new("held-unreadable").members(2, 1).start()?;
+    let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
+    let (old, paused) = (drill.primary, 1 - drill.primary);
+    pause(&cluster, paused)?;
+    drill.wait_writing(clock() + Duration::from_millis(500))?;
+    let wal = cluster.members[paused].data_dir().join("pg_wal");
+    let set_segment_modes = |mode| -> Result<()> {
+        for entry in fs::read_dir(&wal)? {
+            let path = entry?.path();
+            if path.is_file() && path.extension().is_none() {
+                fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+            }
+        }
+        Ok(())
+    };
+    cluster.members[old].kill_host()?;
+    set_segment_modes(0o200)?;
+    wait_until("a failed read", PATIENCE, || {
+        let log = fs::read_to_string(cluster.members[paused].log()).unwrap_or_default();
+        log.contains("could not read the end of WAL")
+            .then_some(())
+            .ok_or(log)
+    })?;
+    set_segment_modes(0o600)?;
+    drill.wait_takeover(&cluster)?;
+    cluster.members[old].start()?;
+    drill.end_complete(&cluster)?;
     cluster.finish()
 }
 

@@ -230,7 +230,7 @@ impl MemberLoop {
             releasing: memory.releasing,
             gave_up: memory.gave_up.as_ref(),
             lowering: memory.lowering.as_ref(),
-            cannot_read_wal: memory.cannot_read_wal,
+            cannot_read_wal: memory.cannot_read_wal(),
             needs_rewind: memory.needs_rewind,
             rewind_impossible: memory.rewind_impossible,
             high_water,
@@ -388,7 +388,7 @@ impl MemberLoop {
             Ok(Done::Sealed(seal))
                 if self.high_water.of(Some(seal.incarnation)) > Some(seal.end) =>
             {
-                memory.cannot_read_wal = true;
+                memory.wal_read_failed_at = Some(Instant::now());
                 Instant::now()
             }
             Ok(done) => {
@@ -409,7 +409,7 @@ impl MemberLoop {
                 memory.failure = Some(text);
                 match action {
                     Action::ReadEndOfWal { .. } => {
-                        memory.cannot_read_wal = true;
+                        memory.wal_read_failed_at = Some(Instant::now());
                         return Instant::now();
                     }
                     Action::Tell(_) | Action::Promote { .. } => return Instant::now() + TELL_AGAIN,

@@ -45,13 +45,17 @@ pub(super) const TRY_NO_ROOM: Duration = Duration::from_secs(60);
 /// by then; with nobody else it is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 
+/// A standby whose replay is held can seal only by reading its WAL, so a failed read is repeated.
+const WAL_READ_RETRY: Duration = Duration::from_secs(2);
+
 /// What is remembered between turns.
 #[derive(Default)]
 pub(super) struct Memory {
     pub(super) seal: Option<SealReport>,
     pub(super) needs_rewind: bool,
     pub(super) rewind_impossible: bool,
-    pub(super) cannot_read_wal: bool,
+    /// When the end of WAL last could not be read from the files.
+    pub(super) wal_read_failed_at: Option<Instant>,
     pub(super) prepared: Option<Epoch>,
     pub(super) drained: Option<(RequestId, Lsn)>,
     pub(super) done_request: Option<RequestId>,
@@ -88,6 +92,11 @@ pub(super) struct Memory {
 }
 
 impl Memory {
+    pub(super) fn cannot_read_wal(&self) -> bool {
+        self.wal_read_failed_at
+            .is_some_and(|at| at.elapsed() < WAL_READ_RETRY)
+    }
+
     /// Takes over what a look proves.
     pub(super) fn learn(&mut self, me: &MemberName, looked: &Observation, durable: &Durable) {
         if looked.answered_at.is_some() {
@@ -104,7 +113,7 @@ impl Memory {
         });
         if is_void {
             self.seal = None;
-            self.cannot_read_wal = false;
+            self.wal_read_failed_at = None;
         }
         match &looked.postgres {
             PostgresStatus::Primary(primary) => {
@@ -117,7 +126,7 @@ impl Memory {
                 standbys.look(primary, now());
                 self.standbys = Some(standbys);
                 self.seal = None;
-                self.cannot_read_wal = false;
+                self.wal_read_failed_at = None;
             }
             PostgresStatus::Standby(standby) => {
                 self.standbys = None;
