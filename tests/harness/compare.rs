@@ -89,7 +89,7 @@ impl Cluster {
     /// Something could not be read: that is no finding, and no proof either.
     pub fn compare(&self, primary: usize, history: &History) -> Result<Comparison> {
         let ended = self
-            .sql(primary, "SELECT pg_walfile_name(pg_switch_wal())")
+            .sql(primary, crate::sql::SWITCH_WAL)
             .context("end the segment")?
             .concat();
         self.wait_level(primary, PATIENCE)?;

@@ -53,10 +53,15 @@ impl Cluster {
             let answer = self.sql(primary, sql)?;
             answer.into_iter().next().context("one row")
         };
-        let segment = one("SELECT pg_walfile_name(pg_switch_wal())")?;
+        let segment = one(crate::sql::SWITCH_WAL)?;
+        // A backup history file is named after the backup's first segment, but may be archived last.
+        let archived = format!(
+            "SELECT CASE WHEN last_archived_wal LIKE '%.backup' AND NOT EXISTS \
+             (SELECT FROM pg_ls_archive_statusdir() WHERE name = '{segment}.ready') \
+             THEN '{segment}' ELSE coalesce(last_archived_wal, '') END FROM pg_stat_archiver"
+        );
         wait_until("the segment in the repository", PATIENCE, || {
-            let newest = one("SELECT coalesce(last_archived_wal, '') FROM pg_stat_archiver")
-                .map_err(|error| error.to_string())?;
+            let newest = one(&archived).map_err(|error| error.to_string())?;
             match newest >= segment {
                 true => Ok(()),
                 false => Err(format!("{newest}, not {segment}")),

@@ -100,3 +100,9 @@ pub async fn column(client: &Client, sql: &str, limit: Duration) -> Result<Vec<S
     });
     Ok(rows.collect())
 }
+
+/// Completes the current WAL segment and returns the name of the last complete one.
+///
+/// If nothing was written since the last switch, `pg_switch_wal` returns a segment boundary, which
+/// PostgreSQL 17 and later attribute to the next, incomplete segment.
+pub(crate) const SWITCH_WAL: &str = "SELECT pg_walfile_name(pg_switch_wal() - 1)";

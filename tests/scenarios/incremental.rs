@@ -155,6 +155,8 @@ fn chain_of(major: u32) -> Result<()> {
     let third = create(&cluster, 0, &[], &[&full, &first, &second])?;
     let differential = create(&cluster, 0, &["--differential"], &[&full])?;
     require_restores(&cluster, &["--backup", &differential])?;
+    // With no WAL since the last switch, this must not wait for the empty segment.
+    cluster.wait_archived()?;
     let newest = create(&cluster, 0, &[], &[])?;
     cluster.wait_archived()?;
     let copy = cluster.restore("third", &["--backup", &third])?;
