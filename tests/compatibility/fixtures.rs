@@ -11,11 +11,14 @@ const RELEASE: &str = "0.1.0";
 /// Names in the public interface, one per line of a fixture.
 pub type Names = BTreeSet<String>;
 
-/// The path of a fixture. With `RECORD_RELEASE` set, `record` creates a missing one; none is ever overwritten.
+/// The path of a fixture. A name without a directory belongs to the previous release.
+///
+/// With `RECORD_RELEASE` set, `record` creates a missing one; none is ever overwritten.
 pub fn path(name: &str, record: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+    let (version, name) = name.split_once('/').unwrap_or((RELEASE, name));
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("compatibility")
-        .join(RELEASE);
+        .join(version);
     let path = folder.join(name);
     if !path.exists() && std::env::var_os("RECORD_RELEASE").is_some() {
         fs::create_dir_all(folder)?;

@@ -114,6 +114,14 @@ formats! {
     snapshot_document: backup::snapshot::Document, Extensible;
 }
 
+#[test]
+fn feature_version_3() -> Result<()> {
+    check::<change::Stamp>("feature-3/command", Policy::Exact)?;
+    check::<model::ClusterState>("feature-3/cluster_state", Policy::Exact)?;
+    check::<model::MemberReport>("feature-3/member_report", Policy::Extensible)?;
+    check::<model::integrity::IntegrityReport>("feature-3/integrity", Policy::Extensible)
+}
+
 /// The previous release cannot decode a message with an unknown variant, and these are sent unconditionally.
 #[test]
 fn enums_in_reports_and_guard_messages_have_no_new_variants() -> Result<()> {
