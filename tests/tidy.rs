@@ -608,10 +608,10 @@ fn names_of_tests() -> BTreeSet<String> {
     tests
 }
 
-/// A row of docs/parity.md names tests that are there, or says that there is none.
+/// A row of docs/reference/patroni-parity.md names tests that are there, or says that there is none.
 #[test]
 fn every_test_that_parity_names_exists() {
-    let page = read(Path::new("docs/parity.md"));
+    let page = read(Path::new("docs/reference/patroni-parity.md"));
     let tests = names_of_tests();
     let mut wrong = Vec::new();
     let mut named = 0;
@@ -633,7 +633,7 @@ fn every_test_that_parity_names_exists() {
     assert!(named > 200, "{named} names are read");
     assert!(
         wrong.is_empty(),
-        "docs/parity.md names what is gone: {wrong:#?}"
+        "docs/reference/patroni-parity.md names what is gone: {wrong:#?}"
     );
 }
 
@@ -644,11 +644,11 @@ fn cells(line: &str) -> Vec<String> {
     inner.split('|').map(|it| it.trim().to_owned()).collect()
 }
 
-/// The summary of docs/parity.md is what its rows come to.
+/// The summary of docs/reference/patroni-parity.md is what its rows come to.
 #[test]
 fn parity_is_counted_right() {
     const WORDS: [&str; 4] = ["yes", "differently", "partly", "not yet"];
-    let page = read(Path::new("docs/parity.md"));
+    let page = read(Path::new("docs/reference/patroni-parity.md"));
     // Rows, one count for each word, rows with a test.
     let mut counted: BTreeMap<String, [usize; 6]> = BTreeMap::new();
     let mut section = None;
@@ -689,7 +689,7 @@ fn parity_is_counted_right() {
 
 #[test]
 fn every_hazard_is_shown_by_tests_that_exist() {
-    let page = read(Path::new("docs/hazards.md"));
+    let page = read(Path::new("docs/internals/hazards.md"));
     let tests = names_of_tests();
     let mut wrong = Vec::new();
     for row in page.lines().filter(|line| line.starts_with('|')) {
@@ -710,7 +710,7 @@ fn every_hazard_is_shown_by_tests_that_exist() {
     let has_row = |code: &&&str| page.contains(&format!("\n| {code} |"));
     let silent = HAZARDS.iter().filter(|code| !has_row(code));
     wrong.extend(silent.map(|code| format!("no row: {code}")));
-    assert!(wrong.is_empty(), "docs/hazards.md: {wrong:#?}");
+    assert!(wrong.is_empty(), "docs/internals/hazards.md: {wrong:#?}");
 }
 
 /// The switches of `cargo xtask mutants`: where they are listed.

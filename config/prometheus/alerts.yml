@@ -3,7 +3,7 @@
 #     promtool check rules alerts.yml
 #     promtool test rules alerts_test.yml
 #
-# Every metric is described in docs/metrics.md. `runbook_url` is a file of docs/runbooks; put your own
+# Every metric is described in docs/reference/metrics.md. `runbook_url` is a file of docs/runbooks; put your own
 # address in front of it where you keep them.
 #
 # severity: critical, somebody gets up; warning, today; info, to know what happened.

@@ -391,8 +391,8 @@ fn every_help_text() {
 
 #[test]
 fn the_documentation_has_every_exit_code_and_command() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/clusterctl.md");
-    let text = std::fs::read_to_string(path).expect("docs/clusterctl.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/clusterctl.md");
+    let text = std::fs::read_to_string(path).expect("docs/reference/clusterctl.md");
     for line in clusterctl::exit::CODES.lines().skip(1) {
         let (code, meaning) = line.trim().split_once("  ").expect("code and meaning");
         assert!(

@@ -35,7 +35,7 @@ pub struct Arguments {
     /// Compare incremental backups with pgBackRest's instead. Every round counts.
     #[arg(long, conflicts_with = "tool")]
     incremental: bool,
-    /// Print the report only; leave docs/benchmarks.md alone.
+    /// Print the report only; leave docs/internals/benchmarks.md alone.
     #[arg(long)]
     dry_run: bool,
 }

@@ -1,4 +1,4 @@
-//! The section of `docs/benchmarks.md`.
+//! The section of `docs/internals/benchmarks.md`.
 
 use std::fmt::Write as _;
 
@@ -79,7 +79,7 @@ fn spread(mut values: Vec<f64>) -> String {
     }
 }
 
-/// Puts the section into `docs/benchmarks.md`, in place of the one before.
+/// Puts the section into `docs/internals/benchmarks.md`, in place of the one before.
 pub fn write(text: &str) -> Result<()> {
     benchmarks::write_section(HEADING, text)
 }

@@ -2,7 +2,7 @@
 //! that every commit waits for, as a client outside measures it; with it what was lost and whether two
 //! primaries acknowledged at once.
 //!
-//! Writes its table into `docs/benchmarks.md`. Figures of a development build mean nothing.
+//! Writes its table into `docs/internals/benchmarks.md`. Figures of a development build mean nothing.
 
 mod calm;
 mod event;
@@ -48,7 +48,7 @@ pub struct Arguments {
     /// Seconds to watch an idle cluster for; 0 leaves that out.
     #[arg(long, default_value_t = 60)]
     idle: u64,
-    /// Only that: nothing is broken, and docs/benchmarks.md is left alone.
+    /// Only that: nothing is broken, and docs/internals/benchmarks.md is left alone.
     #[arg(long)]
     only_idle: bool,
     /// Instead of breaking anything: minutes of a busy machine without a fault; prints how often the
@@ -64,7 +64,7 @@ pub struct Arguments {
     /// PostgreSQL gets no huge pages: none are reserved while this runs.
     #[arg(long)]
     no_huge_pages: bool,
-    /// Print the table only; leave docs/benchmarks.md alone.
+    /// Print the table only; leave docs/internals/benchmarks.md alone.
     #[arg(long)]
     dry_run: bool,
     /// Keep what members and servers logged: to see where the time went.

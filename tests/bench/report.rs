@@ -121,7 +121,7 @@ pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str
     text
 }
 
-/// Puts the section into `docs/benchmarks.md`, in place of the one of the same preset.
+/// Puts the section into `docs/internals/benchmarks.md`, in place of the one of the same preset.
 pub fn write(arguments: &Arguments, table: &str) -> Result<()> {
     benchmarks::write_section(&heading(arguments), table)
 }

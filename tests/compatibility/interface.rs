@@ -162,7 +162,7 @@ fn alert_names() -> Result<()> {
 /// Covers metrics that a healthy cluster omits. The monitoring scenarios compare this page with the daemon.
 #[test]
 fn documented_metrics() -> Result<()> {
-    let spans = include_str!("../../docs/metrics.md")
+    let spans = include_str!("../../docs/reference/metrics.md")
         .lines()
         .filter_map(|row| row.strip_prefix('|')?.split('|').next());
     let metrics = spans

@@ -1,4 +1,4 @@
-//! `docs/benchmarks.md`: what the figures were measured on, and sections that replace each other.
+//! `docs/internals/benchmarks.md`: what the figures were measured on, and sections that replace each other.
 
 use std::path::Path;
 use std::process::Command;
@@ -57,7 +57,7 @@ pub fn load() -> Vec<String> {
 /// # Errors
 /// The page could not be written.
 pub fn write_section(heading: &str, section: &str) -> Result<()> {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/benchmarks.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/benchmarks.md");
     let old = std::fs::read_to_string(&file).unwrap_or_else(|_| "# Benchmarks\n".to_owned());
     let mut sections: Vec<String> = Vec::new();
     for (number, part) in old.split("\n## ").enumerate() {
@@ -71,5 +71,5 @@ pub fn write_section(heading: &str, section: &str) -> Result<()> {
     sections.push(section.trim_end().to_owned());
     let sections: Vec<&str> = sections.iter().map(|section| section.trim_end()).collect();
     std::fs::write(&file, format!("{}\n", sections.join("\n\n")))
-        .context("write docs/benchmarks.md")
+        .context("write docs/internals/benchmarks.md")
 }

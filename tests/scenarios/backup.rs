@@ -312,7 +312,7 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
     room.cluster.finish()
 }
 
-/// As docs/backup.md says, on a cluster that runs: into the file, the daemon started again, reload.
+/// As docs/guides/backup.md says, on a cluster that runs: into the file, the daemon started again, reload.
 #[test]
 fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
     let mut cluster = Wanted::new("switched-on").repository().make()?;

@@ -1,5 +1,5 @@
 //! What PostgreSQL itself does wrong when one of its processes stands still at a bad moment, with a
-//! whole cluster around it. The codes are those of `docs/hazards.md`.
+//! whole cluster around it. The codes are those of `docs/internals/hazards.md`.
 
 use std::path::Path;
 use std::time::Duration;

@@ -142,7 +142,7 @@ fn used() -> Result<Series> {
 
 /// Metric → kind, from the tables of the documentation.
 fn documented() -> Result<BTreeMap<String, String>> {
-    let page = read("docs/metrics.md")?;
+    let page = read("docs/reference/metrics.md")?;
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
     let metrics = rows.filter(|row| PREFIXES.iter().any(|prefix| row.starts_with(prefix)));
     let found = metrics.filter_map(|row| {
@@ -325,7 +325,7 @@ fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()
     let documented: BTreeSet<String> = documented()?.into_keys().collect();
     ensure!(
         made == documented,
-        "docs/metrics.md and daemon/src/metrics differ: {:?}",
+        "docs/reference/metrics.md and daemon/src/metrics differ: {:?}",
         made.symmetric_difference(&documented).collect::<Vec<_>>()
     );
     let used = used()?;
@@ -336,7 +336,7 @@ fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()
         .filter(|(name, _)| !used.contains_key(*name))
         .collect();
     ensure!(idle.is_empty(), "special, and not used: {idle:?}");
-    let (page, rules) = (read("docs/metrics.md")?, rules()?);
+    let (page, rules) = (read("docs/reference/metrics.md")?, rules()?);
     let (alerts, runbooks) = (told(&rules, "- alert:"), told(&rules, "runbook_url:"));
     ensure!(
         !alerts.is_empty() && alerts.len() == runbooks.len(),
@@ -346,7 +346,7 @@ fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()
         let row = page
             .lines()
             .find(|line| line.starts_with(&format!("| `{alert}` |")));
-        let row = row.with_context(|| format!("{alert} is not in docs/metrics.md"))?;
+        let row = row.with_context(|| format!("{alert} is not in docs/reference/metrics.md"))?;
         ensure!(
             row.contains(&format!("(runbooks/{runbook})")),
             "{alert}: {row}, not {runbook}"

@@ -1,4 +1,4 @@
-//! A running Patroni and etcd, moved over by the steps of docs/migrate-from-patroni.md while writers
+//! A running Patroni and etcd, moved over by the steps of docs/guides/migration.md while writers
 //! write: what they were told is there, one short outage, the same data directories.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! The whole running cluster put back to an earlier moment with `clusterctl restore`, confirmed or taken back:
-//! docs/backup.md.
+//! docs/guides/backup.md.
 
 use std::time::Duration;
 

@@ -74,7 +74,7 @@ pub struct Arguments {
     /// PostgreSQL major; none is the distribution's.
     #[arg(long)]
     major: Option<u32>,
-    /// Print the report only; leave docs/benchmarks.md alone.
+    /// Print the report only; leave docs/internals/benchmarks.md alone.
     #[arg(long)]
     dry_run: bool,
 }

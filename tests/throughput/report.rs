@@ -1,4 +1,4 @@
-//! The section of `docs/benchmarks.md`.
+//! The section of `docs/internals/benchmarks.md`.
 
 use std::fmt::Write as _;
 
@@ -118,7 +118,7 @@ fn notes(campaign: &Campaign) -> String {
     )
 }
 
-/// Puts the section into `docs/benchmarks.md`, in place of the one of the same preset.
+/// Puts the section into `docs/internals/benchmarks.md`, in place of the one of the same preset.
 pub fn write(arguments: &Arguments, text: &str) -> Result<()> {
     benchmarks::write_section(&heading(arguments), text)
 }

@@ -1,4 +1,4 @@
-//! `docs/rules.md` says what the code says: every rule of the leader in its order, every reason with
+//! `docs/reference/reasons.md` says what the code says: every rule of the leader in its order, every reason with
 //! its code. The page is generated here; `UPDATE_DOCS=1` writes it, otherwise a stale page fails.
 //!
 //! It holds no text of its own about a rule: names and meanings come from the decision core.
@@ -51,14 +51,14 @@ fn page() -> String {
 }
 
 fn file() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/rules.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/reasons.md")
 }
 
 #[test]
 fn rules_page_says_what_the_code_says() {
     let wanted = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(file(), &wanted).expect("docs/rules.md can be written");
+        std::fs::write(file(), &wanted).expect("docs/reference/reasons.md can be written");
     }
     let found = std::fs::read_to_string(file()).unwrap_or_default();
     let first = wanted
@@ -67,7 +67,7 @@ fn rules_page_says_what_the_code_says() {
         .find(|(wanted, found)| wanted != found);
     assert!(
         wanted == found,
-        "docs/rules.md is stale (first difference: {first:?}); \
+        "docs/reference/reasons.md is stale (first difference: {first:?}); \
          run UPDATE_DOCS=1 cargo test -p cluster-core --test rules_page"
     );
 }

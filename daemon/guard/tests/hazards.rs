@@ -1,5 +1,5 @@
 //! Hazards of the kernel and of PostgreSQL's own ways of ending, which the guard must not inherit.
-//! What went wrong elsewhere is in `docs/hazards.md`, by the code in each name.
+//! What went wrong elsewhere is in `docs/internals/hazards.md`, by the code in each name.
 #![allow(missing_docs)]
 
 mod support;

@@ -165,7 +165,7 @@ fn report(folder: &Path, translated: &Translated) -> Report {
         human,
         "  clusterd.toml goes to {FOLDER}/clusterd.toml, beside cluster-secret and admin-token, which you \
          make once for all members\n  (head -c 32 /dev/urandom | base64)\n{}How to move: \
-         docs/migrate-from-patroni.md",
+         docs/guides/migration.md",
         left(translated)
     );
     human.push('\n');

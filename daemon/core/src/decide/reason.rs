@@ -1,4 +1,4 @@
-//! Why, as a type: a stable code for machines, a sentence for people. `docs/rules.md` is generated
+//! Why, as a type: a stable code for machines, a sentence for people. `docs/reference/reasons.md` is generated
 //! from [`ALL`].
 
 use std::fmt;
@@ -263,7 +263,7 @@ pub enum Reason {
     DropAside,
 }
 
-/// Code and meaning of every reason, in the order of the enum; `docs/rules.md` is made from it.
+/// Code and meaning of every reason, in the order of the enum; `docs/reference/reasons.md` is made from it.
 pub const ALL: &[(&str, &str)] = &[
     ("all-well", "Nothing to do."),
     ("degraded", "Not all members are healthy."),

@@ -116,7 +116,7 @@ impl Translated {
                 self.put("postgres.conninfo", "krbsrvname", name);
             }
             for (key, what) in [
-                ("callbacks", "programs go into [callbacks]: docs/hooks.md"),
+                ("callbacks", "programs go into [callbacks]: docs/guides/hooks.md"),
                 (
                     "create_replica_methods",
                     "one program goes into postgres.clone_command, with postgres.clone_methods",
@@ -133,8 +133,8 @@ impl Translated {
                     "recovery_conf",
                     "recovery is clusterd's; backups are in [backup]",
                 ),
-                ("pre_promote", "it goes into [callbacks]: docs/hooks.md"),
-                ("before_stop", "it goes into [callbacks]: docs/hooks.md"),
+                ("pre_promote", "it goes into [callbacks]: docs/guides/hooks.md"),
+                ("before_stop", "it goes into [callbacks]: docs/guides/hooks.md"),
                 ("proxy_address", not_yet),
                 (
                     "bin_name",
