@@ -1,5 +1,6 @@
-//! Records an operator's request and watches the board until it ends; shared by HTTP and gRPC. The
-//! end is seen on the own board, because Raft replicates it to every member.
+//! Proposes operator requests and waits for their outcome; shared by HTTP and gRPC.
+//!
+//! Raft replicates the outcome to every member, so watching the local status is enough.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,21 +14,21 @@ use tokio::time::Instant;
 
 use crate::board::{Board, Propose, ProposeError};
 
-/// Longest a proposal may take before its end is called unknown.
+/// Timeout of a proposal, after which its outcome is reported as unknown.
 pub const PROPOSE_LIMIT: Duration = Duration::from_secs(5);
 
-/// How a request stands.
+/// The result of waiting for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// As asked.
+    /// The request succeeded.
     Done(String),
-    /// Not done.
+    /// The request failed.
     Failed(String),
-    /// Still open when the waiting ended.
+    /// The request was still in progress when the wait ended.
     Unknown,
 }
 
-/// Proposes and watches.
+/// Reads the local status and proposes commands on behalf of an API client.
 #[derive(Clone)]
 pub struct Asks {
     board: watch::Receiver<Arc<Board>>,
@@ -35,47 +36,47 @@ pub struct Asks {
 }
 
 impl Asks {
-    /// Over this board and this way to propose.
-    pub fn new(board: watch::Receiver<Arc<Board>>, propose: Arc<dyn Propose>) -> Asks {
-        Asks { board, propose }
+    /// Creates a handle from a status receiver and a proposer.
+    pub fn new(local_status: watch::Receiver<Arc<Board>>, propose: Arc<dyn Propose>) -> Asks {
+        Asks { board: local_status, propose }
     }
 
-    /// The newest board; never waits.
+    /// Returns the latest local status without blocking.
     pub fn board(&self) -> Arc<Board> {
         Arc::clone(&self.board.borrow())
     }
 
-    /// A receiver of boards of one's own.
+    /// Returns a new receiver of status updates.
     pub fn receiver(&self) -> watch::Receiver<Arc<Board>> {
         self.board.clone()
     }
 
-    /// Proposes a command, for at most [`PROPOSE_LIMIT`].
+    /// Proposes a command, waiting at most [`PROPOSE_TIMEOUT`].
     ///
     /// # Errors
-    /// Refused, no leader, or unknown.
+    /// The command was rejected, there is no leader, or the outcome is unknown.
     pub async fn propose(&self, command: Command) -> Result<(), ProposeError> {
         tokio::time::timeout(PROPOSE_LIMIT, self.propose.propose(command))
             .await
             .unwrap_or(Err(ProposeError::Unknown))
     }
 
-    /// What applying `command` to the truth as known here would say; changes nothing.
+    /// Applies `command` to a copy of the local cluster state.
     ///
     /// # Errors
-    /// The refusal it would meet.
+    /// The command would be rejected.
     pub fn rehearse(&self, command: Command) -> Result<Applied, Rejected> {
-        let board = self.board();
-        let mut state = (*board.state).clone();
+        let local_status = self.board();
+        let mut state = (*local_status.state).clone();
         let stamp = Stamp {
             version: COMMAND_VERSION,
             at_unix_ms: 0,
             command,
         };
-        apply(&mut state, board.applied_index + 1, &stamp)
+        apply(&mut state, local_status.applied_index + 1, &stamp)
     }
 
-    /// Waits until the request ends, at most `limit`.
+    /// Waits at most `limit` for the request to end.
     pub async fn ended(&self, id: &RequestId, limit: Duration) -> Ending {
         let mut progress = self.watch(id.clone(), limit);
         while let Some(request) = progress.next().await {
@@ -92,27 +93,27 @@ impl Asks {
         Ending::Unknown
     }
 
-    /// Every change of a request's step, until it ends or `limit` has passed.
+    /// Follows the steps of a request until it ends or `limit` has passed.
     pub fn watch(&self, id: RequestId, limit: Duration) -> Progress {
-        let board = self.board.clone();
+        let local_status = self.board.clone();
         Progress {
-            board,
+            board: local_status,
             id,
             deadline: Instant::now() + limit,
             last: None,
         }
     }
 
-    /// The holder of the granted reign now.
+    /// Returns the member that holds the currently granted epoch.
     pub fn holder(&self) -> Option<MemberName> {
         self.board()
             .state
             .granted()
-            .map(|reign| reign.holder.clone())
+            .map(|epoch_state| epoch_state.holder.clone())
     }
 }
 
-/// The steps of one request as they appear on the board.
+/// Yields the steps of one request as they appear in the local status.
 pub struct Progress {
     board: watch::Receiver<Arc<Board>>,
     id: RequestId,
@@ -121,7 +122,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// The request at its next new step; none once it ended, the time is over or the daemon stops.
+    /// Returns the request when its step changes, or `None` after it has ended, on timeout or at
+    /// shutdown.
     pub async fn next(&mut self) -> Option<Request> {
         loop {
             if matches!(self.last, Some(Step::Ended(_))) {
@@ -142,7 +144,7 @@ impl Progress {
     }
 }
 
-/// A request id for a client that chose none.
+/// Generates a request id for a client that did not supply one.
 pub fn new_request_id() -> RequestId {
     RequestId(format!("{:016x}", rand::random::<u64>()))
 }

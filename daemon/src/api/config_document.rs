@@ -1,18 +1,20 @@
-//! The settings as a JSON document, as `/config` shows and takes them: the keys of `settings set`, nested at
-//! their dots. PostgreSQL's parameters stand where Patroni has them, in `postgresql.parameters`.
+//! Converts between the settings and the JSON document of `/config`.
+//!
+//! The keys are those of `clusterctl settings set`, nested at the dots. As in Patroni, PostgreSQL
+//! parameters are under `postgresql.parameters`.
 
 use cluster_core::model::{Assignment, Settings};
 use serde_json::{Map, Value, json};
 
-/// Where the cluster's parameters stand, and how they begin in a row.
+/// The key under which Patroni keeps the cluster-wide PostgreSQL configuration.
 const PATRONI: &str = "postgresql";
 const PARAMETERS: &str = "parameters";
-/// Lists of numbered lines, by the names of Patroni's lists.
+/// Patroni's list names and the corresponding settings, whose lines are numbered.
 const LISTS: [(&str, &str); 2] = [("pg_hba", "hba"), ("pg_ident", "ident")];
-/// Between the numbers of lines that come as a list.
+/// Step between the numbers given to lines that arrive as a list.
 const APART: usize = 10;
 
-/// The whole document, defaults included.
+/// Returns the full document, including defaults.
 pub fn document(settings: &Settings) -> Value {
     let mut body = json!({
         "zones": {},
@@ -30,7 +32,8 @@ pub fn document(settings: &Settings) -> Value {
             Some((outer @ ("primary" | "standby"), rest)) => {
                 std::iter::once(outer).chain(rest.splitn(2, '.')).collect()
             }
-            // members.NAME.tag, members.NAME.parameters.PARAMETER: only the last may hold dots.
+            // members.NAME.tag or members.NAME.parameters.PARAMETER; only PARAMETER may contain
+            // dots.
             Some((outer, rest)) => std::iter::once(outer).chain(rest.splitn(3, '.')).collect(),
         };
         put(&mut body, &path, shown(&key, value));
@@ -42,20 +45,21 @@ fn put(body: &mut Value, path: &[&str], value: Value) {
     let Some((last, outer)) = path.split_last() else {
         return;
     };
-    let mut place = body;
+    let mut node = body;
     for name in outer {
-        if !place[*name].is_object() {
-            place[*name] = json!({});
+        if !node[*name].is_object() {
+            node[*name] = json!({});
         }
-        place = &mut place[*name];
+        node = &mut node[*name];
     }
-    place[*last] = value;
+    node[*last] = value;
 }
 
-/// Numbers and switches as such; what PostgreSQL is given stays text, and so do names.
+/// Converts numbers and booleans to their JSON types. Values passed to PostgreSQL and zone names
+/// stay strings.
 fn shown(key: &str, value: String) -> Value {
-    let is_text = ["parameters.", "hba.", "ident."];
-    if is_text.iter().any(|it| key.contains(it)) || key.starts_with("zones.") {
+    let text_prefixes = ["parameters.", "hba.", "ident."];
+    if text_prefixes.iter().any(|prefix| key.contains(prefix)) || key.starts_with("zones.") {
         return Value::String(value);
     }
     match (value.parse::<u64>(), value.as_str()) {
@@ -66,10 +70,10 @@ fn shown(key: &str, value: String) -> Value {
     }
 }
 
-/// The assignments of a partial document: a value that is null takes the key away.
+/// Converts a partial document into assignments. A null value removes the key.
 ///
 /// # Errors
-/// Everything that is not where the document has it.
+/// One message for each key that is unknown or has the wrong structure.
 pub fn assignments(body: &Map<String, Value>) -> Result<Vec<Assignment>, Vec<String>> {
     let mut reader = Reader::default();
     for (key, value) in body {
@@ -105,13 +109,13 @@ impl Reader {
                 value,
                 member: member.map(str::to_owned),
             }),
-            None => self.problems.push(format!("{key}: not a single value")),
+            None => self.problems.push(format!("{key}: expected a scalar value")),
         }
     }
 
-    fn map(&mut self, place: &str, prefix: &str, member: Option<&str>, value: &Value) {
+    fn map(&mut self, path: &str, prefix: &str, member: Option<&str>, value: &Value) {
         let Value::Object(entries) = value else {
-            return self.misplaced(place);
+            return self.misplaced(path);
         };
         for (name, value) in entries {
             self.take(format!("{prefix}{name}"), member, value);
@@ -122,34 +126,34 @@ impl Reader {
         let Value::Object(entries) = value else {
             return self.misplaced(role);
         };
-        let of_role = match role {
+        let role_prefix = match role {
             PATRONI => String::new(),
             _ => format!("{role}."),
         };
         for (name, value) in entries {
-            let place = format!("{role}.{name}");
-            let list = LISTS.iter().find(|(theirs, _)| theirs == name);
+            let path = format!("{role}.{name}");
+            let list = LISTS.iter().find(|(patroni_name, _)| patroni_name == name);
             match (name.as_str(), list) {
                 (PARAMETERS, _) => {
-                    self.map(&place, &format!("{of_role}parameters."), None, value);
+                    self.map(&path, &format!("{role_prefix}parameters."), None, value);
                 }
                 ("hba" | "ident", _) if role != PATRONI => {
-                    self.map(&place, &format!("{place}."), None, value);
+                    self.map(&path, &format!("{path}."), None, value);
                 }
-                (_, Some((_, ours))) if role == PATRONI => self.lines(&place, ours, value),
+                (_, Some((_, setting))) if role == PATRONI => self.lines(&path, setting, value),
                 _ => self
                     .problems
-                    .push(format!("{place}: no such key (parameters, hba, ident)")),
+                    .push(format!("{path}: unknown key, expected parameters, hba or ident")),
             }
         }
     }
 
-    /// A whole list, as Patroni has it: it takes the place of all lines there are.
-    fn lines(&mut self, place: &str, key: &str, value: &Value) {
+    /// Reads a Patroni-style list, which replaces all existing lines.
+    fn lines(&mut self, path: &str, key: &str, value: &Value) {
         let lines = match value {
             Value::Null => &Vec::new(),
             Value::Array(lines) => lines,
-            _ => return self.problems.push(format!("{place}: a list is expected")),
+            _ => return self.problems.push(format!("{path}: expected a list")),
         };
         self.take(key.to_owned(), None, &Value::Null);
         for (number, line) in lines.iter().enumerate() {
@@ -157,7 +161,7 @@ impl Reader {
         }
     }
 
-    /// Each as one text, or in parts as Patroni has them.
+    /// Reads slots, each given as a string or as a Patroni-style object.
     fn slots(&mut self, value: &Value) {
         let Value::Object(slots) = value else {
             return self.misplaced("slots");
@@ -167,9 +171,9 @@ impl Reader {
                 Value::Object(parts) => {
                     let part = |key: &str| parts.get(key).and_then(Value::as_str);
                     let kind = part("type").unwrap_or("physical");
-                    let words = [Some(kind), part("database"), part("plugin")];
-                    let words: Vec<&str> = words.into_iter().flatten().collect();
-                    Value::String(words.join(" "))
+                    let fields = [Some(kind), part("database"), part("plugin")];
+                    let fields: Vec<&str> = fields.into_iter().flatten().collect();
+                    Value::String(fields.join(" "))
                 }
                 other => other.clone(),
             };
@@ -177,7 +181,7 @@ impl Reader {
         }
     }
 
-    /// As one text, or in parts as Patroni has them.
+    /// Reads `standby_cluster`, given as a string or as a Patroni-style object.
     fn standby_cluster(&mut self, value: &Value) {
         let key = "standby_cluster";
         let Value::Object(parts) = value else {
@@ -185,33 +189,33 @@ impl Reader {
         };
         let known = ["host", "port", "primary_slot_name"];
         for part in parts.keys().filter(|part| !known.contains(&part.as_str())) {
-            let text = format!("{key}.{part}: no such key ({})", known.join(", "));
+            let text = format!("{key}.{part}: unknown key, expected one of {}", known.join(", "));
             self.problems.push(text);
         }
         let part = |name: &str| parts.get(name).and_then(text).unwrap_or_default();
         let port = Some(part("port")).filter(|port| !port.is_empty());
-        let mut place = format!("{}:{}", part("host"), port.as_deref().unwrap_or("5432"));
+        let mut upstream = format!("{}:{}", part("host"), port.as_deref().unwrap_or("5432"));
         let slot = part("primary_slot_name");
         if !slot.is_empty() {
-            place.push_str(&format!(" slot={slot}"));
+            upstream.push_str(&format!(" slot={slot}"));
         }
-        self.take(key.to_owned(), None, &Value::String(place));
+        self.take(key.to_owned(), None, &Value::String(upstream));
     }
 
     fn members(&mut self, value: &Value) {
         let Value::Object(members) = value else {
             return self.misplaced("members");
         };
-        for (name, own) in members {
-            let Value::Object(own) = own else {
+        for (name, overrides) in members {
+            let Value::Object(overrides) = overrides else {
                 self.misplaced(&format!("members.{name}"));
                 continue;
             };
-            for (key, value) in own {
+            for (key, value) in overrides {
                 match key.as_str() {
                     PARAMETERS => {
-                        let place = format!("members.{name}.{key}");
-                        self.map(&place, "parameters.", Some(name), value);
+                        let path = format!("members.{name}.{key}");
+                        self.map(&path, "parameters.", Some(name), value);
                     }
                     _ => self.take(key.clone(), Some(name), value),
                 }
@@ -219,9 +223,9 @@ impl Reader {
         }
     }
 
-    fn misplaced(&mut self, place: &str) {
+    fn misplaced(&mut self, path: &str) {
         self.problems
-            .push(format!("{place}: an object is expected"));
+            .push(format!("{path}: expected an object"));
     }
 }
 
@@ -244,7 +248,7 @@ mod tests {
 
     fn read(body: Value) -> Result<Settings, Vec<String>> {
         let Value::Object(body) = body else {
-            return Err(vec!["no object".to_owned()]);
+            return Err(vec!["not an object".to_owned()]);
         };
         let (change, problems) = SettingsChange::read(&assignments(&body)?);
         if problems.is_empty() {
@@ -271,7 +275,7 @@ mod tests {
             "standby_cluster": {"host": "db1,db2", "port": 5433, "primary_slot_name": "site_b"},
             "members": {"b": {"nosync": true, "failover_priority": 2, "parameters": {"work_mem": "1MB", "x.y": "2"}}},
         }))
-        .expect("it will do");
+        .expect("valid settings");
         assert_eq!(settings.parameters["max_connections"], "200");
         let b = "b".parse().expect("name");
         assert_eq!(settings.parameters_of_member(&b)["x.y"], "2");
@@ -285,7 +289,7 @@ mod tests {
         let settings = read(json!({
             "postgresql": {"pg_hba": ["local all all peer", "host all all all reject"], "pg_ident": null},
         }));
-        let rows = settings.expect("it will do").access_of(Role::Primary, true);
+        let rows = settings.expect("valid settings").access_of(Role::Primary, true);
         let keys: Vec<&str> = rows.iter().map(|(key, _)| key.as_str()).collect();
         assert_eq!(keys, ["hba.10", "hba.20"]);
     }
@@ -298,7 +302,7 @@ mod tests {
             "members": {"a": 1},
             "mode": ["sync"],
         });
-        let problems = read(body).expect_err("four places");
+        let problems = read(body).expect_err("invalid document");
         for start in [
             "zones: ",
             "postgresql.use_slots: ",
@@ -307,7 +311,7 @@ mod tests {
             "mode: ",
         ] {
             assert!(
-                problems.iter().any(|it| it.starts_with(start)),
+                problems.iter().any(|problem| problem.starts_with(start)),
                 "{start} in {problems:?}"
             );
         }

@@ -1,4 +1,5 @@
-//! gRPC discovery: where the primary and the standbys are. Open and read-only.
+//! The gRPC discovery service: addresses of the primary and standbys. Read-only and
+//! unauthenticated.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,23 +12,24 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::asks::Asks;
+use super::status::wire_role;
 use super::topology::{self, DsnRole, Facts, Role};
 use crate::board::{Board, LeaseView};
 
-/// A watcher looks again at least this often: a lease runs out and reports grow old without any
-/// change of the board.
+/// Watchers also poll at this interval, because a lease can expire and reports can become stale
+/// without a status update.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
-/// The discovery service.
+/// The gRPC discovery service.
 pub struct DiscoveryService {
     asks: Asks,
     lease: Arc<dyn LeaseView>,
 }
 
 impl DiscoveryService {
-    /// Over this board and lease.
-    pub fn new(asks: Asks, lease: Arc<dyn LeaseView>) -> DiscoveryService {
-        DiscoveryService { asks, lease }
+    /// Creates the service.
+    pub fn new(cluster: Asks, lease: Arc<dyn LeaseView>) -> DiscoveryService {
+        DiscoveryService { asks: cluster, lease }
     }
 }
 
@@ -40,24 +42,12 @@ fn endpoint(facts: &Facts<'_>) -> Option<v1::Endpoint> {
     })
 }
 
-/// The role on the wire.
-pub fn wire_role(role: Role) -> v1::Role {
-    match role {
-        Role::Primary => v1::Role::Primary,
-        Role::Standby => v1::Role::Standby,
-        Role::SyncStandby => v1::Role::SyncStandby,
-        Role::QuorumStandby => v1::Role::QuorumStandby,
-        Role::StandbyLeader => v1::Role::StandbyLeader,
-        Role::Witness => v1::Role::Witness,
-    }
-}
-
-fn topology_now(board: &Board, lease: &dyn LeaseView) -> v1::Topology {
+fn topology_now(local_status: &Board, lease: &dyn LeaseView) -> v1::Topology {
     let now = lease.now();
-    let all = topology::members(board, now);
-    // Of itself a member knows better than any report.
-    let primary = topology::open_primary(board, &all)
-        .filter(|facts| *facts.name != board.me || board.serves_as_primary(lease));
+    let all = topology::members(local_status, now);
+    // If this member is the primary, its own lease is more current than any report.
+    let primary = topology::open_primary(local_status, &all)
+        .filter(|facts| *facts.name != local_status.me || local_status.serves_as_primary(lease));
     let standbys = all
         .iter()
         .filter(|facts| {
@@ -73,27 +63,27 @@ fn topology_now(board: &Board, lease: &dyn LeaseView) -> v1::Topology {
                 state: facts.state.to_owned(),
                 replay_lag_bytes: facts.replay_lag(),
                 noloadbalance: facts.report.is_some_and(|report| {
-                    let tags = board.state.tags_in_force(facts.name, &report.tags);
+                    let tags = local_status.state.tags_in_force(facts.name, &report.tags);
                     tags.noloadbalance
                 }),
             })
         })
         .collect();
     v1::Topology {
-        cluster: board
+        cluster: local_status
             .state
             .identity
             .as_ref()
-            .map(|own| own.name.to_string())
+            .map(|identity| identity.name.to_string())
             .unwrap_or_default(),
-        epoch: board.state.epoch().0,
+        epoch: local_status.state.epoch().0,
         primary: primary.and_then(endpoint),
         standbys,
-        dsn: topology::dsn(board, now, DsnRole::Any).unwrap_or_default(),
+        dsn: topology::dsn(local_status, now, DsnRole::Any).unwrap_or_default(),
     }
 }
 
-/// The topology without what changes all the time.
+/// Clears the lag, which changes constantly, so that topologies can be compared.
 fn without_lag(mut topology: v1::Topology) -> v1::Topology {
     for standby in &mut topology.standbys {
         standby.replay_lag_bytes = None;
@@ -119,25 +109,25 @@ impl v1::discovery_server::Discovery for DiscoveryService {
         &self,
         _request: Request<v1::WatchTopologyRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        // One waiting message is enough: a slow watcher gets the newest one next.
+        // A buffer of one is enough: a slow watcher receives the latest topology next.
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
-        let board = self.asks.receiver();
+        let local_status = self.asks.receiver();
         let lease = Arc::clone(&self.lease);
-        tokio::spawn(send_changes(board, lease, sender));
+        tokio::spawn(send_changes(local_status, lease, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }
 
 async fn send_changes(
-    mut board: watch::Receiver<Arc<Board>>,
+    mut local_status: watch::Receiver<Arc<Board>>,
     lease: Arc<dyn LeaseView>,
     sender: tokio::sync::mpsc::Sender<Result<v1::Topology, Status>>,
 ) {
     let mut last = None;
     loop {
         let topology = {
-            let newest = Arc::clone(&board.borrow_and_update());
-            topology_now(&newest, lease.as_ref())
+            let latest = Arc::clone(&local_status.borrow_and_update());
+            topology_now(&latest, lease.as_ref())
         };
         let shape = without_lag(topology.clone());
         if last.as_ref() != Some(&shape) {
@@ -148,7 +138,7 @@ async fn send_changes(
         }
         tokio::select! {
             () = sender.closed() => return,
-            changed = board.changed() => if changed.is_err() { return },
+            changed = local_status.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(LOOK_AGAIN) => {}
         }
     }

@@ -1,5 +1,6 @@
-//! The JSON bodies of the HTTP API, with Patroni's names and forms, plus `epoch`. Pure but for the
-//! wall clock, which is for display.
+//! JSON bodies of the HTTP API, in Patroni's format with an added `epoch`.
+//!
+//! The wall clock is used for display only.
 
 use std::time::Duration;
 
@@ -13,26 +14,27 @@ use cluster_core::model::{Lsn, PostgresStatus, Schedule};
 use serde_json::{Map, Value, json};
 
 use super::health::{Health, effective_tags};
+use super::timestamp::{timestamp, timestamp_iso};
 use super::topology::{self, Facts, Role};
 use crate::board::{Board, LeaseView};
 
 /// The version of clusterd.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// `/patroni` and the body of the health paths.
-pub fn status(board: &Board, lease: &dyn LeaseView, wall: Duration) -> Value {
-    let health = Health::of(board, lease);
-    let own = &board.own;
+/// Builds the body of `/patroni` and the health check endpoints.
+pub fn status(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Value {
+    let health = Health::of(local_status, lease);
+    let own = &local_status.own;
     let mut body = Map::new();
     let mut put = |key: &str, value: Value| body.insert(key.to_owned(), value);
-    let word = topology::postgres_word(own);
+    let state = topology::postgres_word(own);
     let is_answering = health.is_running;
     put(
         "state",
-        json!(if word == "running" && !is_answering {
+        json!(if state == "running" && !is_answering {
             "unknown"
         } else {
-            word
+            state
         }),
     );
     let role = match health.is_standby_leader {
@@ -40,7 +42,7 @@ pub fn status(board: &Board, lease: &dyn LeaseView, wall: Duration) -> Value {
         false => role_word(&own.postgres),
     };
     put("role", json!(role));
-    put("epoch", json!(board.state.epoch().0));
+    put("epoch", json!(local_status.state.epoch().0));
     if is_answering {
         match &own.postgres {
             PostgresStatus::Primary(primary) => put_primary(&mut put, primary),
@@ -51,41 +53,41 @@ pub fn status(board: &Board, lease: &dyn LeaseView, wall: Duration) -> Value {
             put("server_version", json!(version));
         }
     }
-    if board.state.pause.is_some() {
+    if local_status.state.pause.is_some() {
         put("pause", json!(true));
     }
     if !own.pending_restart().is_empty() {
         put("pending_restart", json!(true));
         put("pending_restart_reason", reasons(own.pending_restart()));
     }
-    if let Some(schedule) = board.state.scheduled(&Slot::Restart(board.me.clone())) {
+    if let Some(schedule) = local_status.state.scheduled(&Slot::Restart(local_status.me.clone())) {
         put("scheduled_restart", scheduled_restart(schedule));
     }
-    if board.state.granted().is_none() && board.state.leader_of_standbys().is_none() {
+    if local_status.state.granted().is_none() && local_status.state.leader_of_standbys().is_none() {
         put("cluster_unlocked", json!(true));
     }
-    let seen = wall.saturating_sub(lease.now().since(board.merged_at));
-    put("dcs_last_seen", json!(seen.as_secs()));
+    let last_seen = wall.saturating_sub(lease.now().since(local_status.merged_at));
+    put("dcs_last_seen", json!(last_seen.as_secs()));
     if !health.tags.is_empty() {
         put("tags", json!(health.tags));
     }
-    if let Some(identifier) = own.system_identifier.or(board.state.system_identifier) {
+    if let Some(identifier) = own.system_identifier.or(local_status.state.system_identifier) {
         put("database_system_identifier", json!(identifier.to_string()));
     }
     put(
         "patroni",
-        json!({ "version": VERSION, "scope": scope(board), "name": board.me.as_str() }),
+        json!({ "version": VERSION, "scope": scope(local_status), "name": local_status.me.as_str() }),
     );
     Value::Object(body)
 }
 
-/// As Patroni shows them: by name, the old and the new value.
+/// Builds Patroni's `pending_restart_reason`: the old and new value of each parameter.
 fn reasons(pending: &[PendingRestart]) -> Value {
-    let each = pending.iter().map(|it| {
-        let values = json!({ "old_value": it.from, "new_value": it.to });
-        (it.name.clone(), values)
+    let entries = pending.iter().map(|parameter| {
+        let values = json!({ "old_value": parameter.from, "new_value": parameter.to });
+        (parameter.name.clone(), values)
     });
-    Value::Object(each.collect())
+    Value::Object(entries.collect())
 }
 
 fn put_primary(put: &mut impl FnMut(&str, Value) -> Option<Value>, primary: &Primary) {
@@ -144,7 +146,8 @@ fn put_standby(
     }
 }
 
-/// Patroni's role of a PostgreSQL: what it is, not what it may be.
+/// Returns Patroni's role name for the observed state of PostgreSQL, regardless of the role it was
+/// granted.
 pub fn role_word(postgres: &PostgresStatus) -> &'static str {
     match postgres {
         PostgresStatus::Primary(_)
@@ -157,24 +160,25 @@ pub fn role_word(postgres: &PostgresStatus) -> &'static str {
     }
 }
 
-fn scope(board: &Board) -> &str {
-    board
+fn scope(local_status: &Board) -> &str {
+    local_status
         .state
         .identity
         .as_ref()
         .map_or("", |identity| identity.name.as_str())
 }
 
-/// `/cluster`. Witnesses have no PostgreSQL, so they stand beside `members`.
-pub fn cluster(board: &Board, lease: &dyn LeaseView, is_https: bool) -> Value {
-    let all = topology::members(board, lease.now());
+/// Builds the body of `/cluster`. Witnesses have no PostgreSQL and are listed separately from
+/// `members`.
+pub fn cluster(local_status: &Board, lease: &dyn LeaseView, is_https: bool) -> Value {
+    let all = topology::members(local_status, lease.now());
     let (witnesses, members): (Vec<_>, Vec<_>) =
         all.iter().partition(|facts| facts.role == Role::Witness);
     let mut body = json!({
-        "members": members.into_iter().map(|m| member(board, m, is_https)).collect::<Vec<_>>(),
-        "scope": scope(board),
-        "epoch": board.state.epoch().0,
-        "durability": durability(board, lease.now()),
+        "members": members.into_iter().map(|m| member(local_status, m, is_https)).collect::<Vec<_>>(),
+        "scope": scope(local_status),
+        "epoch": local_status.state.epoch().0,
+        "durability": durability(local_status, lease.now()),
     });
     if !witnesses.is_empty() {
         let names: Vec<_> = witnesses
@@ -183,16 +187,16 @@ pub fn cluster(board: &Board, lease: &dyn LeaseView, is_https: bool) -> Value {
             .collect();
         body["witnesses"] = Value::Array(names);
     }
-    if board.state.pause.is_some() {
+    if local_status.state.pause.is_some() {
         body["pause"] = json!(true);
     }
-    if let Some(schedule) = board.state.scheduled(&Slot::Switchover) {
+    if let Some(schedule) = local_status.state.scheduled(&Slot::Switchover) {
         body["scheduled_switchover"] = scheduled_switchover(schedule);
     }
     body
 }
 
-/// `{at, from?, to?}`, as Patroni shows it.
+/// Builds Patroni's `{at, from?, to?}`.
 fn scheduled_switchover(schedule: &Schedule) -> Value {
     let mut body = json!({ "at": schedule.due.text });
     if let Work::Switchover { from, to } = &schedule.work {
@@ -205,7 +209,7 @@ fn scheduled_switchover(schedule: &Schedule) -> Value {
     body
 }
 
-/// `{schedule, role?, postgres_version?, timeout?, restart_pending?}`, as Patroni shows it.
+/// Builds Patroni's `{schedule, role?, postgres_version?, timeout?, restart_pending?}`.
 fn scheduled_restart(schedule: &Schedule) -> Value {
     let mut body = json!({ "schedule": schedule.due.text });
     if let Work::Restart { conditions, .. } = &schedule.work {
@@ -225,23 +229,24 @@ fn scheduled_restart(schedule: &Schedule) -> Value {
     body
 }
 
-/// Who confirms commits, and what may be lost now; ours, beside what Patroni has.
-fn durability(board: &Board, now: Moment) -> Value {
-    let mode = board.state.settings.mode;
-    let found = board.look(now, decide::confirming);
+/// Describes the synchronous standbys and the failures that cause no data loss. Not part of
+/// Patroni's format.
+fn durability(local_status: &Board, now: Moment) -> Value {
+    let mode = local_status.state.settings.mode;
+    let sync_status = local_status.look(now, decide::confirming);
     json!({
         "mode": mode.word(),
-        "k": found.in_force.as_ref().map(|rule| rule.k),
-        "rule": found.in_force.as_ref().map(|rule| rule.id.0),
-        "live_rules": board.state.live_rules.iter().map(|rule| rule.id.0).collect::<Vec<_>>(),
-        "confirming": found.names().map(ToString::to_string).collect::<Vec<_>>(),
-        "writes_wait": found.writes_wait,
-        "survivable_standbys": found.survivable.standbys,
-        "survivable_with_primary": found.survivable.with_primary,
+        "k": sync_status.in_force.as_ref().map(|quorum| quorum.k),
+        "rule": sync_status.in_force.as_ref().map(|quorum| quorum.id.0),
+        "live_rules": local_status.state.live_rules.iter().map(|quorum| quorum.id.0).collect::<Vec<_>>(),
+        "confirming": sync_status.names().map(ToString::to_string).collect::<Vec<_>>(),
+        "writes_wait": sync_status.writes_wait,
+        "survivable_standbys": sync_status.survivable.standbys,
+        "survivable_with_primary": sync_status.survivable.with_primary,
     })
 }
 
-fn member(board: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
+fn member(local_status: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
     let role = match facts.role {
         Role::Primary => "leader",
         Role::SyncStandby => "sync_standby",
@@ -268,7 +273,7 @@ fn member(board: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
     let announced = facts
         .report
         .map_or(&facts.member.tags, |report| &report.tags);
-    let tags = effective_tags(&board.state.tags_in_force(facts.name, announced));
+    let tags = effective_tags(&local_status.state.tags_in_force(facts.name, announced));
     if !tags.is_empty() {
         body["tags"] = json!(tags);
     }
@@ -276,7 +281,7 @@ fn member(board: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
         body["pending_restart"] = json!(true);
         body["pending_restart_reason"] = reasons(facts.pending());
     }
-    if let Some(schedule) = board.state.scheduled(&Slot::Restart(facts.name.clone())) {
+    if let Some(schedule) = local_status.state.scheduled(&Slot::Restart(facts.name.clone())) {
         body["scheduled_restart"] = scheduled_restart(schedule);
     }
     if facts.role != Role::Primary {
@@ -293,9 +298,10 @@ fn member(board: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
     body
 }
 
-/// `/history`: where each timeline on the way to the newest one was left, why, when, and for whom.
-pub fn history(board: &Board) -> Value {
-    let ledger = &board.state.ledger;
+/// Builds the body of `/history`: for each ancestor of the latest timeline, the switch point,
+/// reason, time and new primary.
+pub fn history(local_status: &Board) -> Value {
+    let ledger = &local_status.state.ledger;
     let Some(newest) = ledger
         .entries
         .iter()
@@ -308,81 +314,27 @@ pub fn history(board: &Board) -> Value {
         .line(newest.timeline)
         .into_iter()
         .filter_map(|(timeline, _)| ledger.entry(timeline))
-        .map(|entry| history_line(board, entry))
+        .map(|entry| history_line(local_status, entry))
         .collect();
     lines.reverse();
     Value::Array(lines)
 }
 
-fn history_line(board: &Board, entry: &LedgerEntry) -> Value {
-    let noted = |what: &str| {
-        board
+fn history_line(local_status: &Board, entry: &LedgerEntry) -> Value {
+    let find_event = |what: &str| {
+        local_status
             .state
             .history
             .iter()
-            .find(|note| note.epoch == entry.epoch && note.what == what)
+            .find(|event| event.epoch == entry.epoch && event.what == what)
     };
-    let reason = noted("granted").map_or("", |note| note.reason.as_str());
-    let at = noted("promoted").or_else(|| noted("granted"));
+    let reason = find_event("granted").map_or("", |event| event.reason.as_str());
+    let at = find_event("promoted").or_else(|| find_event("granted"));
     json!([
         entry.parent.0,
         entry.fork().0,
         reason,
-        at.map_or_else(String::new, |note| timestamp_iso(note.at_unix_ms)),
+        at.map_or_else(String::new, |event| timestamp_iso(event.at_unix_ms)),
         entry.member.as_str(),
     ])
-}
-
-/// `2026-07-24 10:00:00.123000+00:00`, as Patroni prints times.
-pub fn timestamp(unix_ms: u64) -> String {
-    timestamp_iso(unix_ms).replacen('T', " ", 1)
-}
-
-/// `2026-07-24T10:00:00.123000+00:00`.
-pub fn timestamp_iso(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1000;
-    let (year, month, day) = civil(seconds / 86_400);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}+00:00",
-        seconds / 3600 % 24,
-        seconds / 60 % 60,
-        seconds % 60,
-        unix_ms % 1000 * 1000
-    )
-}
-
-/// Year, month and day of a day count since 1970. Source: Howard Hinnant's `civil_from_days`.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let shifted = (5 * day + 2) / 153;
-    let month = if shifted < 10 {
-        shifted + 3
-    } else {
-        shifted - 9
-    };
-    (
-        year + era * 400 + u64::from(month <= 2),
-        month,
-        day - (153 * shifted + 2) / 5 + 1,
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_printed_as_patroni_prints_them() {
-        assert_eq!(
-            timestamp(951_827_696_789),
-            "2000-02-29 12:34:56.789000+00:00"
-        );
-        assert_eq!(
-            timestamp_iso(1_795_304_110_000),
-            "2026-11-21T23:35:10.000000+00:00"
-        );
-    }
 }

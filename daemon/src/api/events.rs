@@ -1,15 +1,13 @@
-//! The replicated history as a stream: gRPC `Events.Follow`, and server-sent events at `/events`.
+//! The replicated history as an event stream, for gRPC `Events.Follow` and HTTP `/events`.
 //!
-//! A follower is a log index and nothing more: it is told what came after, from the history on the
-//! member's own board, so it may go on at any member. A slow one costs a few waiting events, and its
-//! place is given to somebody else.
+//! A subscriber's only state is a Raft log index, and events come from the local copy of the
+//! history, so a client can resume on any member. A slow subscriber has a bounded queue and is
+//! eventually disconnected.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::response::sse;
 use cluster_core::model::ClusterState;
 use cluster_core::model::state::{HISTORY_KEPT, HistoryEntry};
 use cluster_proto::v1;
@@ -19,39 +17,37 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
 
-use super::documents::timestamp_iso;
+use super::timestamp::timestamp_iso;
 use crate::board::Board;
 
-/// How many may follow a member at once, by gRPC and HTTP together.
+/// Maximum number of concurrent subscribers on one member, gRPC and HTTP combined.
 pub const MOST_FOLLOWERS: usize = 64;
-/// Events that wait for one reader.
+/// Capacity of each subscriber's queue, in events.
 const WAITING: usize = 64;
-/// A reader that takes nothing for so long, with [`WAITING`] events waiting, loses its place.
+/// A subscriber whose queue stays full for this long is disconnected.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
-/// A silent connection says so often that it is there.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 
-/// What everybody is told who comes when all places are taken.
-const FULL: &str = "64 follow this member's events already; ask another member, or come back later";
+/// The error returned when the subscriber limit is reached.
+const FULL: &str = "this member has reached its limit of 64 event subscribers; try another member or retry later";
 
-/// Whom the cluster's own doings are put down to.
+/// The actor recorded for automatic actions.
 const CLUSTER: &str = "cluster";
 
-/// Where a follower begins.
+/// Where a subscription starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// After this index.
+    /// After this Raft log index.
     After(u64),
-    /// With so many of the newest events.
+    /// With this many of the most recent events.
     Newest(usize),
 }
 
-/// What a follower is told; an error is the last thing, and says why.
+/// The stream sent to a subscriber. An error is always the last item and gives the reason for the
+/// disconnect.
 pub type Events = Pin<Box<dyn Stream<Item = Result<Told, String>> + Send>>;
 
-/// Everybody who follows this member's events; cheap to clone.
+/// The subscribers to this member's events; cheap to clone.
 #[derive(Clone)]
 pub struct Followers {
     board: watch::Receiver<Arc<Board>>,
@@ -60,49 +56,50 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// Of the events on this board.
-    pub fn new(board: watch::Receiver<Arc<Board>>) -> Followers {
+    /// Serves the events in the history of this status receiver.
+    pub fn new(local_status: watch::Receiver<Arc<Board>>) -> Followers {
         Followers {
-            board,
+            board: local_status,
             places: Arc::new(Semaphore::new(MOST_FOLLOWERS)),
             slow_after: SLOW_AFTER,
         }
     }
 
-    /// The same with another patience.
-    pub fn with_patience(self, slow_after: Duration) -> Followers {
-        Followers { slow_after, ..self }
+    /// Overrides the timeout after which a slow subscriber is disconnected.
+    pub fn with_patience(self, send_timeout: Duration) -> Followers {
+        Followers { slow_after: send_timeout, ..self }
     }
 
-    /// What there is from `from` on, and, unless `stops_at_end`, whatever comes.
+    /// Streams the events starting at `from`, followed by future events unless `stops_at_end` is
+    /// set.
     ///
     /// # Errors
-    /// All places are taken; the sentence that says so.
+    /// The subscriber limit is reached.
     pub fn follow(&self, from: Start, stops_at_end: bool) -> Result<Events, String> {
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_| FULL.to_owned())?;
+        let permit = Arc::clone(&self.places).try_acquire_owned();
+        let permit = permit.map_err(|_| FULL.to_owned())?;
         let (sender, receiver) = mpsc::channel(WAITING);
-        let why = Arc::new(OnceLock::new());
-        let teller = Teller {
+        let reason = Arc::new(OnceLock::new());
+        let subscription = Teller {
             board: self.board.clone(),
             sender,
             slow_after: self.slow_after,
-            why: Arc::clone(&why),
-            _place: place,
+            why: Arc::clone(&reason),
+            _place: permit,
         };
-        tokio::spawn(teller.tell(from, stops_at_end));
-        let last = futures_util::stream::once(async move { why.get().cloned() });
-        let last = last.filter_map(async |why| why.map(Err));
+        tokio::spawn(subscription.tell(from, stops_at_end));
+        let last = futures_util::stream::once(async move { reason.get().cloned() });
+        let last = last.filter_map(async |reason| reason.map(Err));
         Ok(Box::pin(ReceiverStream::new(receiver).map(Ok).chain(last)))
     }
 }
 
-/// Tells one follower.
+/// The task that sends events to one subscriber.
 struct Teller {
     board: watch::Receiver<Arc<Board>>,
     sender: mpsc::Sender<Told>,
     slow_after: Duration,
-    /// Why it ended, when the follower should know.
+    /// The reason for the disconnect, if it should be reported to the subscriber.
     why: Arc<OnceLock<String>>,
     _place: OwnedSemaphorePermit,
 }
@@ -115,18 +112,18 @@ impl Teller {
         };
         loop {
             let state = Arc::clone(&self.board.borrow_and_update().state);
-            for told in unseen(&state, seen) {
-                if let Told::Event(event) = &told {
+            for item in unseen(&state, seen) {
+                if let Told::Event(event) = &item {
                     seen = event.index;
                 }
-                match self.sender.send_timeout(told, self.slow_after).await {
+                match self.sender.send_timeout(item, self.slow_after).await {
                     Ok(()) => {}
                     Err(SendTimeoutError::Closed(_)) => return,
                     Err(SendTimeoutError::Timeout(_)) => {
                         let seconds = self.slow_after.as_secs_f32();
                         let _ = self.why.set(format!(
-                            "too slow: {WAITING} events have waited for {seconds} s; come back with \
-                             the last index seen"
+                            "subscriber is too slow: {WAITING} events have been queued for \
+                             {seconds} s; reconnect with the last index received"
                         ));
                         return;
                     }
@@ -143,20 +140,20 @@ impl Teller {
     }
 }
 
-/// The index after which the newest `count` begin.
+/// Returns the index that precedes the last `count` entries.
 fn begin(history: &[HistoryEntry], count: usize) -> u64 {
     let first = history.len().saturating_sub(count);
-    let before = first.checked_sub(1).and_then(|place| history.get(place));
+    let before = first.checked_sub(1).and_then(|position| history.get(position));
     before.map_or(0, |entry| entry.index)
 }
 
-/// What somebody who has seen everything up to `seen` has not: first whether something between is
-/// forgotten, then the events.
+/// Returns the events after index `seen`, preceded by a gap notice if the history may have been
+/// truncated past that index.
 fn unseen(state: &ClusterState, seen: u64) -> Vec<Told> {
     let history = &state.history;
     let start = history.partition_point(|entry| entry.index <= seen);
     let oldest = history.first().filter(|_| history.len() >= HISTORY_KEPT);
-    // Who comes with nothing expects no more than is remembered.
+    // A new subscriber (index 0) expects only the retained history, so it gets no gap notice.
     let forgotten = oldest
         .filter(|oldest| seen > 0 && seen < oldest.index)
         .map(|oldest| {
@@ -170,14 +167,14 @@ fn unseen(state: &ClusterState, seen: u64) -> Vec<Told> {
     forgotten.into_iter().chain(events).collect()
 }
 
-/// The newest events, oldest first.
+/// Returns the last `count` events, oldest first.
 pub fn newest(state: &ClusterState, count: usize) -> Vec<v1::Event> {
     let history = &state.history;
     let newest = history[history.len().saturating_sub(count)..].iter();
     newest.map(|entry| event(state, entry)).collect()
 }
 
-/// Everything after this index that is remembered.
+/// Returns all retained events after index `seen`.
 pub fn events_after(state: &ClusterState, seen: u64) -> impl Iterator<Item = v1::Event> + '_ {
     let start = state.history.partition_point(|entry| entry.index <= seen);
     state.history[start..]
@@ -185,7 +182,7 @@ pub fn events_after(state: &ClusterState, seen: u64) -> impl Iterator<Item = v1:
         .map(|entry| event(state, entry))
 }
 
-/// When it happened, as every document has it.
+/// Formats the time of an event as ISO 8601.
 pub fn time(event: &v1::Event) -> String {
     timestamp_iso(event.at_unix_ms)
 }
@@ -208,10 +205,11 @@ fn event(state: &ClusterState, entry: &HistoryEntry) -> v1::Event {
     }
 }
 
-/// Who is behind it. A request is remembered with its asker; elsewhere the line's own text says it.
+/// Returns who caused an event: the author of the stored request if there is one, otherwise the
+/// name in the entry's text.
 fn who<'a>(state: &'a ClusterState, entry: &'a HistoryEntry) -> &'a str {
-    let after = |mark: &str| entry.reason.split_once(mark).map(|(_, by)| by);
-    let asker = match entry.what.as_str() {
+    let after = |separator: &str| entry.reason.split_once(separator).map(|(_, by)| by);
+    let author = match entry.what.as_str() {
         "paused" | "resumed" | "member-removed" | "scrub-requested" => Some(entry.reason.as_str()),
         "settings" | "scheduled" | "unscheduled" | "maintenance" => after(", by "),
         "replace" | "member-added" => after(" by "),
@@ -224,10 +222,10 @@ fn who<'a>(state: &'a ClusterState, entry: &'a HistoryEntry) -> &'a str {
         }
         _ => None,
     };
-    asker.unwrap_or(CLUSTER)
+    author.unwrap_or(CLUSTER)
 }
 
-/// An event as JSON, for `/events` and the page.
+/// Converts an event to JSON, for `/events` and the web UI.
 pub fn json(event: &v1::Event) -> Value {
     json!({
         "index": event.index,
@@ -241,56 +239,4 @@ pub fn json(event: &v1::Event) -> Value {
         "reason": event.reason,
         "who": event.who,
     })
-}
-
-/// The stream for a browser: events without a name, each with its index as id; `forgotten` and
-/// `dropped` by name.
-pub fn server_sent(
-    events: Events,
-) -> sse::Sse<sse::KeepAliveStream<impl Stream<Item = Result<sse::Event, Infallible>>>> {
-    let lines = events.map(|told| {
-        let named =
-            |name: &str, data: Value| sse::Event::default().event(name).data(data.to_string());
-        Ok(match told {
-            Ok(Told::Event(event)) => sse::Event::default()
-                .id(event.index.to_string())
-                .data(json(&event).to_string()),
-            Ok(Told::Forgotten(gap)) => named(
-                "forgotten",
-                json!({ "after": gap.after, "oldest": gap.oldest }),
-            ),
-            Err(why) => named("dropped", json!({ "why": why })),
-        })
-    });
-    let alive = sse::KeepAlive::new().interval(SIGN_OF_LIFE).text("alive");
-    sse::Sse::new(lines).keep_alive(alive)
-}
-
-/// The gRPC service.
-pub struct EventsService {
-    /// Everybody who follows.
-    pub followers: Followers,
-}
-
-#[tonic::async_trait]
-impl v1::events_server::Events for EventsService {
-    type FollowStream = Pin<Box<dyn Stream<Item = Result<v1::FollowEventsReply, Status>> + Send>>;
-
-    async fn follow(
-        &self,
-        request: Request<v1::FollowEventsRequest>,
-    ) -> Result<Response<Self::FollowStream>, Status> {
-        let asked = request.into_inner();
-        let from = match (asked.after, asked.newest) {
-            (Some(index), _) => Start::After(index),
-            (None, 0) => Start::Newest(usize::MAX),
-            (None, count) => Start::Newest(count as usize),
-        };
-        let events = self.followers.follow(from, asked.stops_at_end);
-        let events = events.map_err(Status::resource_exhausted)?;
-        Ok(Response::new(Box::pin(events.map(|told| match told {
-            Ok(told) => Ok(v1::FollowEventsReply { told: Some(told) }),
-            Err(why) => Err(Status::resource_exhausted(why)),
-        }))))
-    }
 }

@@ -1,13 +1,15 @@
-//! Why one member is not primary, does not confirm commits, and what it waits for: the answers of the
-//! decisions' own code, as `GetStatus` carries them, put together for one member. Pure.
+//! Explains the state of one member: whether it can be promoted, whether it is a synchronous
+//! standby, and what it is waiting for.
+//!
+//! The facts come from the `GetStatus` reply, and so from the same code that makes the decisions.
 
 use cluster_proto::v1;
 use cluster_proto::v1::explanation::Line;
 
-/// Code of the line about a member that has not been heard lately.
+/// Reason code for a member without a recent report.
 const NOT_HEARD: &str = "not-heard";
 
-/// The role as `clusterctl` prints it.
+/// Returns the role name that `clusterctl` prints.
 pub fn role_word(role: v1::Role) -> &'static str {
     match role {
         v1::Role::Unspecified => "unknown",
@@ -27,32 +29,32 @@ fn line(code: &str, text: impl Into<String>) -> Line {
     }
 }
 
-/// What there is to say of a member, most important first.
-pub fn member(status: &v1::Status, it: &v1::MemberStatus) -> Vec<Line> {
-    let mut lines: Vec<Line> = heard(status, it).into_iter().collect();
-    if it.role() == v1::Role::Witness {
-        lines.push(line("witness", "votes only: it has no PostgreSQL"));
+/// Returns the explanation for a member, most important line first.
+pub fn member(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
+    let mut lines: Vec<Line> = heard(status, member_status).into_iter().collect();
+    if member_status.role() == v1::Role::Witness {
+        lines.push(line("witness", "is a witness: it votes but runs no PostgreSQL"));
         return lines;
     }
     let holds = status
         .reign
         .as_ref()
-        .is_some_and(|reign| reign.holder == it.name && reign.phase == "granted");
+        .is_some_and(|epoch_state| epoch_state.holder == member_status.name && epoch_state.phase == "granted");
     if holds {
-        lines.extend(holder(status, it));
+        lines.extend(holder(status, member_status));
     } else {
-        lines.push(promotable(status, it));
-        lines.push(confirms(status, it));
+        lines.push(promotable(status, member_status));
+        lines.push(confirms(status, member_status));
     }
-    lines.extend(waits(status, it));
-    // What it decided before it fell silent says nothing about now.
-    if lines.first().is_none_or(|line| line.code != NOT_HEARD) && !it.verdict.is_empty() {
+    lines.extend(waits(status, member_status));
+    // The last decision of an unreachable member is stale.
+    if lines.first().is_none_or(|line| line.code != NOT_HEARD) && !member_status.verdict.is_empty() {
         lines.push(line(
             "does",
-            format!("its own last decision: {}", it.verdict),
+            format!("last local decision: {}", member_status.verdict),
         ));
     }
-    lines.extend(callbacks(status, it));
+    lines.extend(callbacks(status, member_status));
     lines
 }
 
@@ -71,16 +73,16 @@ pub fn failed_checks(status: &v1::Status, member: &str) -> Vec<Line> {
         .collect()
 }
 
-fn heard(status: &v1::Status, it: &v1::MemberStatus) -> Option<Line> {
-    match it.report_age_ms {
+fn heard(status: &v1::Status, member_status: &v1::MemberStatus) -> Option<Line> {
+    match member_status.report_age_ms {
         None => Some(line(
             NOT_HEARD,
-            format!("{} has not been heard by {}", it.name, status.answered_by),
+            format!("{} has never been seen by {}", member_status.name, status.answered_by),
         )),
         Some(age) if age > status.lease_ms => Some(line(
             NOT_HEARD,
             format!(
-                "was last heard {}.{} s ago: all else is as it was then",
+                "is unreachable, last seen {}.{} s ago; the following may be stale",
                 age / 1000,
                 age % 1000 / 100
             ),
@@ -89,77 +91,77 @@ fn heard(status: &v1::Status, it: &v1::MemberStatus) -> Option<Line> {
     }
 }
 
-/// The holder of the newest reign: whether it serves, and what keeps it.
-fn holder(status: &v1::Status, it: &v1::MemberStatus) -> Vec<Line> {
+/// Explains whether the holder of the current epoch accepts writes, and if not, why.
+fn holder(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
     let epoch = status.epoch;
-    let is_activated = status.reign.as_ref().is_some_and(|it| it.is_activated);
-    let mut lines = vec![match (status.primary == it.name, is_activated) {
+    let is_activated = status.reign.as_ref().is_some_and(|epoch_state| epoch_state.is_activated);
+    let mut lines = vec![match (status.primary == member_status.name, is_activated) {
         (true, _) => line("is-primary", format!("is the primary of epoch {epoch}")),
         (false, false) => line(
             "not-open",
-            format!("was granted epoch {epoch} and lets nobody in before it is activated"),
+            format!("was granted epoch {epoch} but accepts no clients until the epoch is activated"),
         ),
         (false, true) => line(
             "not-serving",
             format!(
-                "holds epoch {epoch} and does not serve: its PostgreSQL is {}",
-                it.state
+                "holds epoch {epoch} but does not accept writes: PostgreSQL state is {}",
+                member_status.state
             ),
         ),
     }];
-    if status.confirming.as_ref().is_some_and(|it| it.writes_wait) {
-        lines.push(line("writes-wait", "its commits wait for confirmations"));
+    if status.confirming.as_ref().is_some_and(|sync_status| sync_status.writes_wait) {
+        lines.push(line("writes-wait", "commits are waiting for synchronous standbys"));
     }
     lines
 }
 
-fn promotable(status: &v1::Status, it: &v1::MemberStatus) -> Line {
+fn promotable(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
     let eligible: Vec<&v1::Candidate> = status
         .candidates
         .iter()
-        .filter(|it| it.is_eligible)
+        .filter(|candidate| candidate.is_eligible)
         .collect();
-    let place = eligible.iter().position(|one| one.member == it.name);
-    if let Some(place) = place {
-        let text = match place {
-            0 => "could be promoted, before all others".to_owned(),
-            place => {
-                let before: Vec<&str> = eligible[..place]
+    let rank = eligible.iter().position(|other| other.member == member_status.name);
+    if let Some(rank) = rank {
+        let text = match rank {
+            0 => "is the first failover candidate".to_owned(),
+            rank => {
+                let before: Vec<&str> = eligible[..rank]
                     .iter()
-                    .map(|one| one.member.as_str())
+                    .map(|other| other.member.as_str())
                     .collect();
-                format!("could be promoted, after {}", before.join(", "))
+                format!("is a failover candidate, after {}", before.join(", "))
             }
         };
         return line("candidate", text);
     }
-    let refused = status.candidates.iter().find(|one| one.member == it.name);
-    let reasons = match refused.map(|one| &one.reasons[..]) {
+    let ineligible = status.candidates.iter().find(|other| other.member == member_status.name);
+    let reasons = match ineligible.map(|other| &other.reasons[..]) {
         Some(reasons) if !reasons.is_empty() => reasons.join("; "),
-        Some(_) | None => "nothing is known of its data".to_owned(),
+        Some(_) | None => "the state of its data directory is unknown".to_owned(),
     };
-    line("no-candidate", format!("could not be promoted: {reasons}"))
+    line("no-candidate", format!("is not a failover candidate: {reasons}"))
 }
 
-fn confirms(status: &v1::Status, it: &v1::MemberStatus) -> Line {
-    if it.confirms {
-        return line("confirms", "confirms commits");
+fn confirms(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
+    if member_status.confirms {
+        return line("confirms", "is a synchronous standby");
     }
-    let why = match (status.mode.as_str(), it.why_not_confirming.as_str()) {
-        ("async", "") => "in mode async nobody does",
-        (_, "") => "there is no rule that names it",
-        (_, why) => why,
+    let reason = match (status.mode.as_str(), member_status.why_not_confirming.as_str()) {
+        ("async", "") => "the replication mode is async",
+        (_, "") => "it is not in any synchronous quorum",
+        (_, reason) => reason,
     };
     line(
         "does-not-confirm",
-        format!("does not confirm commits: {why}"),
+        format!("is not a synchronous standby: {reason}"),
     )
 }
 
-/// What is under way on it.
-fn waits(status: &v1::Status, it: &v1::MemberStatus) -> Vec<Line> {
+/// Lists the operations that are running or pending on the member.
+fn waits(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
     let mut lines = Vec::new();
-    if let Some(busy) = &it.busy {
+    if let Some(busy) = &member_status.busy {
         let done = match (busy.done_bytes, busy.total_bytes) {
             (Some(done), Some(total)) => format!(", {done} of {total} bytes"),
             (Some(done), None) => format!(", {done} bytes"),
@@ -168,28 +170,28 @@ fn waits(status: &v1::Status, it: &v1::MemberStatus) -> Vec<Line> {
         let seconds = busy.for_ms / 1000;
         lines.push(line(
             "busy",
-            format!("is busy with {} for {seconds} s{done}", busy.with),
+            format!("has been running {} for {seconds} s{done}", busy.with),
         ));
     }
-    // Names only: the page is open to everybody.
-    if !it.pending.is_empty() {
-        let names: Vec<&str> = it.pending.iter().map(|it| it.name.as_str()).collect();
+    // Parameter names only, because the web UI is unauthenticated.
+    if !member_status.pending.is_empty() {
+        let names: Vec<&str> = member_status.pending.iter().map(|parameter| parameter.name.as_str()).collect();
         lines.push(line(
             "pending-restart",
-            format!("waits for a restart: {}", names.join(", ")),
+            format!("has a pending restart: {}", names.join(", ")),
         ));
     }
-    if !it.parameters_refused.is_empty() {
+    if !member_status.parameters_refused.is_empty() {
         lines.push(line(
             "parameters-refused",
-            "its PostgreSQL could not start with the parameters of the settings, and runs with those it \
-             had before",
+            "PostgreSQL could not start with the configured parameters and is running with \
+             the previous ones",
         ));
     }
-    if it.is_joining {
+    if member_status.is_joining {
         lines.push(line(
             "joining",
-            "is awaited under a new id with an empty store",
+            "is expected to rejoin with a new id and an empty Raft store",
         ));
     }
     let scheduled = status
@@ -197,9 +199,9 @@ fn waits(status: &v1::Status, it: &v1::MemberStatus) -> Vec<Line> {
         .iter()
         .filter(|schedule| match &schedule.work {
             Some(v1::schedule::Work::Switchover(planned)) => {
-                planned.to == it.name || planned.from == it.name
+                planned.to == member_status.name || planned.from == member_status.name
             }
-            Some(v1::schedule::Work::Restart(restart)) => restart.member == it.name,
+            Some(v1::schedule::Work::Restart(restart)) => restart.member == member_status.name,
             None => false,
         });
     for schedule in scheduled {
@@ -209,36 +211,36 @@ fn waits(status: &v1::Status, it: &v1::MemberStatus) -> Vec<Line> {
     let concerns = |request: &&v1::Request| {
         let step = request.step();
         let is_open = step != v1::RequestStep::Done && step != v1::RequestStep::Failed;
-        is_open && (request.to == it.name || asked_of(request) == Some(it.name.as_str()))
+        is_open && (request.to == member_status.name || asked_of(request) == Some(member_status.name.as_str()))
     };
     for request in status.requests.iter().filter(concerns) {
         lines.push(line(
             "request",
-            format!("request {} by {} is under way", request.id, request.by),
+            format!("request {} by {} is in progress", request.id, request.by),
         ));
     }
     lines
 }
 
-/// Callbacks of its own that went wrong; only it knows of them.
-fn callbacks(status: &v1::Status, it: &v1::MemberStatus) -> Vec<Line> {
+/// Lists failed callbacks, which are known only to the member that ran them.
+fn callbacks(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
     let own = status
         .verdicts
         .iter()
-        .filter(|_| status.answered_by == it.name);
+        .filter(|_| status.answered_by == member_status.name);
     let failed = own.filter(|verdict| verdict.code == "callback-failed");
-    let lines = failed.map(|it| line("callback-failed", format!("{} {}", it.rule, it.text)));
+    let lines = failed.map(|verdict| line("callback-failed", format!("{} {}", verdict.rule, verdict.text)));
     lines.collect()
 }
 
-/// The member a request names.
+/// Returns the member that a request targets.
 fn asked_of(request: &v1::Request) -> Option<&str> {
     use v1::request_kind::Kind;
     match request.kind.as_ref()?.kind.as_ref()? {
         Kind::Switchover(to) => Some(&to.to),
         Kind::Failover(to) => Some(&to.to),
         Kind::Restart(on) | Kind::Reload(on) => Some(&on.member),
-        Kind::Reinit(asked) => Some(&asked.member),
+        Kind::Reinit(reinit) => Some(&reinit.member),
         Kind::RestartPending(_) => None,
     }
 }

@@ -1,8 +1,9 @@
-//! Patroni's health paths: which answer 200. A pure table, evaluated in Patroni's order with its
-//! substring matching, because HAProxy configurations in the wild rely on both.
+//! Decides which of Patroni's health check endpoints return 200.
 //!
-//! The one deliberate difference: a primary path needs more than a lock. It needs the lease, the
-//! activation and a recent answer of PostgreSQL [G7].
+//! Paths are matched by substring and in Patroni's order, because existing HAProxy configurations
+//! rely on both. The one deliberate difference is that the primary endpoints require more than
+//! holding the leader lock: a valid lease, an activated epoch and a recent response from
+//! PostgreSQL.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,44 +14,44 @@ use cluster_core::model::{PostgresStatus, Tags};
 use super::topology::{self, Role};
 use crate::board::{Board, LeaseView};
 
-/// A standby that has not answered its daemon for longer than this serves nobody.
+/// PostgreSQL counts as down if it has not responded to the daemon for this long.
 const ANSWER_FRESH: Duration = Duration::from_secs(3);
 
-/// What the table is evaluated over.
+/// The inputs of the health checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Serves as primary: lease, activation, PostgreSQL.
+    /// The lease is valid, the epoch is activated and PostgreSQL responds as a primary.
     pub serves_as_primary: bool,
-    /// In a standby cluster, it streams from the other one's primary and answers.
+    /// This member is the standby leader of a standby cluster and PostgreSQL responds.
     pub is_standby_leader: bool,
-    /// A standby that answers.
+    /// PostgreSQL is a standby and responds.
     pub is_running_replica: bool,
-    /// PostgreSQL answers.
+    /// PostgreSQL is running and responds.
     pub is_running: bool,
-    /// The operator wants no read traffic here.
+    /// The operator has excluded this member from read traffic.
     pub noloadbalance: bool,
-    /// Commits wait for it.
+    /// Every commit waits for this standby.
     pub is_sync: bool,
-    /// It counts for the quorum of commits.
+    /// This standby takes part in quorum commit.
     pub is_quorum: bool,
-    /// Replayed up to here, bytes.
+    /// The replay LSN.
     pub replayed: u64,
-    /// Received up to here, bytes.
+    /// The receive LSN.
     pub received: u64,
-    /// The primary's position as far as known, bytes; 0 when unknown.
+    /// The last known flush LSN of the primary; 0 if unknown.
     pub primary_at: u64,
-    /// `streaming`, `in archive recovery`, or none.
+    /// `streaming`, `in archive recovery`, or `None`.
     pub replication_state: Option<&'static str>,
-    /// In force, as text.
+    /// The effective tags.
     pub tags: BTreeMap<String, String>,
 }
 
-/// The query of a request; the first value of a name counts, empty values do not.
+/// The query parameters of a request. The first non-empty value of each name is used.
 #[derive(Clone, Debug, Default)]
 pub struct Query(pub Vec<(String, String)>);
 
 impl Query {
-    /// The first value of `name` that is not empty.
+    /// Returns the first non-empty value of `name`.
     pub fn first(&self, name: &str) -> Option<&str> {
         let mut values = self
             .0
@@ -61,47 +62,47 @@ impl Query {
 }
 
 impl Health {
-    /// Gathers what the table needs.
-    pub fn of(board: &Board, lease: &dyn LeaseView) -> Health {
+    /// Collects the inputs from the local status and the lease.
+    pub fn of(local_status: &Board, lease: &dyn LeaseView) -> Health {
         let now = lease.now();
-        let answers = board
+        let is_responsive = local_status
             .postgres_answered_at
             .is_some_and(|at| now.since(at) < ANSWER_FRESH);
-        let own = &board.own;
+        let own = &local_status.own;
         let (is_standby, replayed, received) = match &own.postgres {
             PostgresStatus::Standby(standby) => (true, standby.replayed.0, standby.end_of_wal().0),
             _ => (false, 0, 0),
         };
-        let sync = topology::sync_role(&board.state, &board.me, own.incarnation);
-        let tags = board.state.tags_in_force(&board.me, &own.tags);
+        let sync = topology::sync_role(&local_status.state, &local_status.me, own.incarnation);
+        let tags = local_status.state.tags_in_force(&local_status.me, &own.tags);
         Health {
-            serves_as_primary: board.serves_as_primary(lease),
+            serves_as_primary: local_status.serves_as_primary(lease),
             is_standby_leader: is_standby
-                && answers
-                && board.state.leader_of_standbys() == Some(&board.me),
-            is_running_replica: is_standby && answers,
-            is_running: answers && topology::postgres_word(own) == "running",
+                && is_responsive
+                && local_status.state.leader_of_standbys() == Some(&local_status.me),
+            is_running_replica: is_standby && is_responsive,
+            is_running: is_responsive && topology::postgres_word(own) == "running",
             noloadbalance: tags.noloadbalance,
             is_sync: is_standby && sync == Role::SyncStandby,
             is_quorum: is_standby && sync == Role::QuorumStandby,
             replayed,
             received,
-            primary_at: topology::primary_flush(board).map_or(0, |lsn| lsn.0),
+            primary_at: topology::primary_flush(local_status).map_or(0, |lsn| lsn.0),
             replication_state: topology::replication_state(own),
             tags: effective_tags(&tags),
         }
     }
 
-    /// Whether `path` answers 200.
+    /// Whether `path` returns 200.
     pub fn is_ok(&self, path: &str, query: &Query) -> bool {
         let path = if path == "/" { "/primary" } else { path };
-        let has = |word: &str| path.contains(word);
+        let has = |fragment: &str| path.contains(fragment);
         if has("standby_leader") || has("standby-leader") {
             return self.is_standby_leader;
         }
-        let leads = self.serves_as_primary || self.is_standby_leader;
+        let is_leader = self.serves_as_primary || self.is_standby_leader;
         if has("leader") {
-            return leads;
+            return is_leader;
         }
         if has("master") || has("primary") || has("read-write") {
             return self.serves_as_primary;
@@ -110,7 +111,7 @@ impl Health {
         let ok = if has("replica") {
             replica()
         } else if has("read-only") && !has("sync") && !has("quorum") {
-            leads || replica()
+            is_leader || replica()
         } else if has("health") {
             self.is_running
         } else {
@@ -118,9 +119,9 @@ impl Health {
                 "/sync" | "/synchronous" => self.is_sync && replica(),
                 "/quorum" => self.is_quorum && replica(),
                 "/async" | "/asynchronous" => !self.is_sync && !self.is_quorum && replica(),
-                "/read-only-quorum" => leads || (self.is_quorum && replica()),
+                "/read-only-quorum" => is_leader || (self.is_quorum && replica()),
                 "/read-only-sync" | "/read-only-synchronous" => {
-                    leads || (self.is_sync && replica())
+                    is_leader || (self.is_sync && replica())
                 }
                 _ => false,
             }
@@ -158,8 +159,8 @@ impl Health {
             })
     }
 
-    /// Whether `/readiness` answers 200: the primary, or a standby that streams and is not further
-    /// behind than `lag` or the cluster's limit for failover.
+    /// Whether `/readiness` returns 200: this member is the primary, or a streaming standby whose
+    /// lag is within the `lag` parameter (by default `maximum_lag`).
     pub fn is_ready(&self, query: &Query, maximum_lag: u64) -> bool {
         let at = if query.first("mode") == Some("write") {
             self.received
@@ -177,24 +178,26 @@ impl Health {
     }
 }
 
-/// Whether `/liveness` answers 200: still forming, paused, or the member's loop turns. A primary is
-/// judged by its lease, the others by twice that, none by less than ten seconds: a kill is no cure
-/// for a slow disk.
-pub fn is_alive(board: &Board, now: Moment) -> bool {
-    let is_primary = matches!(board.own.postgres, PostgresStatus::Primary(_));
+/// Whether `/liveness` returns 200: the cluster is still forming or paused, or the member loop has
+/// run recently.
+///
+/// The limit is one lease duration on a primary and two elsewhere, but at least ten seconds,
+/// because killing the daemon does not fix a slow disk.
+pub fn is_alive(local_status: &Board, now: Moment) -> bool {
+    let is_primary = matches!(local_status.own.postgres, PostgresStatus::Primary(_));
     let limit = if is_primary {
-        board.times.lease
+        local_status.times.lease
     } else {
-        board.times.lease * 2
+        local_status.times.lease * 2
     };
     let limit = limit.max(Duration::from_secs(10));
-    let has_formed = board.state.identity.is_some();
-    !has_formed || board.state.pause.is_some() || now.since(board.refreshed_at) <= limit
+    let has_formed = local_status.state.identity.is_some();
+    !has_formed || local_status.state.pause.is_some() || now.since(local_status.refreshed_at) <= limit
 }
 
-/// Tags as Patroni shows them: its own ones only when they say something, others always.
+/// Returns the tags as Patroni shows them: built-in tags only when set, custom tags always.
 pub fn effective_tags(tags: &Tags) -> BTreeMap<String, String> {
-    let mut shown = tags.custom.clone();
+    let mut effective = tags.custom.clone();
     for (name, is_set) in [
         ("nofailover", tags.nofailover),
         ("noloadbalance", tags.noloadbalance),
@@ -202,20 +205,20 @@ pub fn effective_tags(tags: &Tags) -> BTreeMap<String, String> {
         ("nosync", tags.nosync),
     ] {
         if is_set {
-            shown.insert(name.to_owned(), "true".to_owned());
+            effective.insert(name.to_owned(), "true".to_owned());
         }
     }
     if let Some(priority) = tags.failover_priority {
-        shown.insert("failover_priority".to_owned(), priority.to_string());
+        effective.insert("failover_priority".to_owned(), priority.to_string());
     }
     if let Some(priority) = tags.sync_priority {
-        shown.insert("sync_priority".to_owned(), priority.to_string());
+        effective.insert("sync_priority".to_owned(), priority.to_string());
     }
-    shown
+    effective
 }
 
-/// A number of bytes as Patroni reads `lag`: `1048576`, `1MB`, `1.5 GB`; none when it is no such
-/// thing, which means no limit.
+/// Parses a size as Patroni parses `lag`: `1048576`, `1MB`, `1.5 GB`. Invalid input gives `None`,
+/// which means no limit.
 fn bytes(text: &str) -> Option<i128> {
     let text = text.trim();
     let split = text
@@ -234,7 +237,7 @@ fn bytes(text: &str) -> Option<i128> {
         return Some(i128::from(whole) * factor);
     }
     let fraction: f64 = number.parse().ok()?;
-    // Between i64's bounds by the check, so the cast keeps the value.
+    // The range check keeps the value within `i128`, so the cast does not overflow.
     #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss)]
     let value = (fraction.abs() < 1e18).then_some((fraction * factor as f64).round() as i128);
     value

@@ -30,7 +30,7 @@ impl Listeners {
 }
 
 fn bind(path: &Path) -> io::Result<UnixListener> {
-    let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
     if is_socket && std::os::unix::net::UnixStream::connect(path).is_err() {
         fs::remove_file(path)?;
     }
@@ -40,7 +40,7 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Serves until dropped.
-pub(super) async fn serve(
+pub(in crate::api) async fn serve(
     listener: Option<UnixListener>,
     admin: AdminServer<AdminService>,
 ) -> Result<(), tonic::transport::Error> {

@@ -1,15 +1,21 @@
-//! The edges: two listeners, HTTP for proxies and dashboards, gRPC for members and operators. They
-//! translate and hold no rule; everything they say comes from the board.
+//! The network API: an HTTP listener for proxies and dashboards, and a gRPC listener for members
+//! and operators.
+//!
+//! Handlers only translate requests and read the local status; they make no decisions.
 
 pub mod admin;
 pub mod asks;
+pub mod backup_control;
 pub mod config_document;
 pub mod discovery;
 pub mod documents;
 pub mod events;
+pub mod events_service;
+mod events_sse;
 pub mod explain;
 pub mod health;
 pub mod http;
+pub mod local_control;
 mod local_socket;
 pub mod objectives;
 pub mod peer;
@@ -20,6 +26,7 @@ mod scrubs;
 pub mod settings;
 pub mod snapshots;
 pub mod status;
+pub mod timestamp;
 pub mod topology;
 pub mod ui;
 pub mod writes;
@@ -30,15 +37,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::http::HeaderMap;
 use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use cluster_backup::Manifest;
-use cluster_backup::rebuilt::{Planned, Standing};
-use cluster_core::model::restore::RestoreTarget;
-use cluster_core::model::{CataloguedBackup, MemberName};
 use cluster_proto::v1;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
@@ -50,178 +52,101 @@ use crate::exchange::PeerBackend;
 use crate::secret::{AdminToken, ClusterSecret};
 use crate::tls::{HttpClientAuth, Tls};
 
-/// How long open connections may finish what they do when the daemon stops.
+pub use backup_control::{
+    BackupControl, BackupProgress, BackupWish, ListedBackups, RestoreControl,
+};
+pub use local_control::{Collected, LocalControl};
+
+/// How long open connections may take to finish at shutdown.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
 
-/// What a write is told on a member without a token.
-pub const NO_TOKEN_CONFIGURED: &str = "this member has no token configured, so nothing can be \
-     changed through it (set `security.admin_token_file` in its config file)";
+/// The error for a write to a member that has no admin token.
+pub const NO_TOKEN_CONFIGURED: &str = "this member does not accept changes because no admin token is configured (set \
+ `security.admin_token_file` in its configuration file)";
 
-/// What a change from an address that is not allowed is told over gRPC.
-const NOT_FROM_HERE: &str = "nothing can be changed from this address (see `security.write_allowlist` in this \
-     member's config file)";
+/// The gRPC error for a write from an address outside the allowlist.
+const NOT_FROM_HERE: &str = "changes are not allowed from this address (see `security.write_allowlist` in this member's \
+ configuration file)";
 
-/// Where and how to listen.
+/// Listener configuration.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// HTTP, `host:port`.
+    /// The HTTP listen address, `host:port`.
     pub http: String,
-    /// gRPC, `host:port`.
+    /// The gRPC listen address, `host:port`.
     pub grpc: String,
-    /// Headers of every answer over HTTP.
+    /// Headers added to every HTTP response.
     pub headers: HeaderMap,
-    /// Certificates for both, when configured.
+    /// TLS configuration for both listeners.
     pub tls: Option<Tls>,
-    /// The shared token of operators; none refuses every change.
+    /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
-    /// The cluster's secret.
+    /// The secret that authenticates other members.
     pub secret: ClusterSecret,
 }
 
-/// What the edges stand on.
+/// The daemon components that the API depends on.
 pub struct Parts {
-    /// The newest board.
+    /// Receives the latest local status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// The lease.
+    /// The local view of the lease.
     pub lease: Arc<dyn LeaseView>,
-    /// The way to change anything.
+    /// Proposes commands to the Raft leader.
     pub propose: Arc<dyn Propose>,
-    /// What answers other members.
+    /// Handles requests from other members.
     pub peer: Arc<dyn PeerBackend>,
-    /// What every member's PostgreSQL says to settings.
+    /// Validates settings against PostgreSQL on every member.
     pub try_settings: Arc<dyn TrySettings>,
-    /// What can be done to this member alone.
+    /// Operations on this member only.
     pub local: Arc<dyn LocalControl>,
-    /// What the cluster would decide.
+    /// Predicts the outcome of a failover.
     pub foresight: Arc<dyn Foresight>,
-    /// Backups of this member's server; none without a repository.
+    /// Backup operations; `None` if no repository is configured.
     pub backups: Option<Arc<dyn BackupControl>>,
-    /// What a restore of the cluster would do here; none without a repository that this member can read.
+    /// Restore operations; `None` if this member has no readable repository.
     pub restores: Option<Arc<dyn RestoreControl>>,
-    /// Files of snapshots on this member.
+    /// The snapshot files on this member.
     pub snapshots: snapshots::Shelf,
     /// Adds further gRPC services, such as Raft's.
     pub extend: Box<dyn FnOnce(&mut RoutesBuilder) + Send>,
 }
 
-/// What an operator can do to the member that answers, and to no other.
-#[async_trait]
-pub trait LocalControl: Send + Sync {
-    /// Hands the primary over if it is here, then stops PostgreSQL. The sentence tells how it went.
-    async fn leave(&self, by: &str, limit: Duration) -> Result<String, String>;
-    /// Changes what is logged; refuses a filter that cannot be read.
-    fn set_log_level(&self, level: &str) -> Result<(), String>;
-    /// What helps to find out what is wrong here, and these texts, with this member's secrets taken out
-    /// of all.
-    async fn collect(&self, also: Vec<(String, String)>) -> Collected;
-}
-
-/// What a member could collect of itself.
-#[derive(Clone, Debug, Default)]
-pub struct Collected {
-    /// Name and text.
-    pub files: Vec<(String, String)>,
-    /// What could not be collected, and why.
-    pub problems: Vec<String>,
-}
-
-/// Base backups of the member that answers.
-#[async_trait]
-pub trait BackupControl: Send + Sync {
-    /// Takes one and stores it; answers when its manifest is in the repository.
-    async fn create(&self, by: &str, wish: BackupWish) -> Result<Manifest, String>;
-    /// How far the one is that is taken now.
-    fn progress(&self) -> Option<BackupProgress>;
-    /// The only member that can take one now, where not every one can.
-    fn only_taker(&self) -> Option<MemberName>;
-    /// What the repository holds.
-    async fn list(&self) -> ListedBackups;
-}
-
-/// How much of a backup is in the repository. Unit: bytes, before compression.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BackupProgress {
-    /// So far.
-    pub stored_bytes: u64,
-    /// About how much it will be; 0: not known.
-    pub total_bytes: u64,
-}
-
-/// The backups there are.
-#[derive(Clone, Debug)]
-pub struct ListedBackups {
-    /// Where the repository is.
-    pub repository: String,
-    /// Oldest first.
-    pub backups: Vec<CataloguedBackup>,
-    /// Why the repository could not be read: then these are those of the cluster's own catalogue.
-    pub not_read: Option<String>,
-}
-
-/// What backup is asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BackupWish {
-    /// Full or incremental, as the settings say.
-    Usual,
-    /// Full, whatever they say.
-    Full,
-    /// The changes since the newest full backup.
-    Differential,
-    /// The changes since the newest backup.
-    Incremental,
-}
-
-/// A restore of the whole cluster, as the member that answers would begin it.
-#[async_trait]
-pub trait RestoreControl: Send + Sync {
-    /// From which backup, and along which timeline; refuses what cannot be done, and touches nothing.
-    async fn plan(&self, target: &RestoreTarget, backup: Option<&str>) -> Result<Planned, String>;
-    /// A copy for itself, beside the server; it removes itself after `keep_for`.
-    async fn sandbox(
-        &self,
-        target: &RestoreTarget,
-        backup: Option<&str>,
-        keep_for: Duration,
-        by: &str,
-    ) -> Result<Standing, String>;
-}
-
-/// The listeners could not be opened or failed.
+/// A listener could not be opened or has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// An address cannot be listened on.
+    /// An address could not be bound.
     #[error("{key}: could not listen on {address} ({})", cause(source))]
     Listen {
-        /// The key in the config file.
+        /// The key in the configuration file.
         key: &'static str,
-        /// The address.
+        /// The configured address.
         address: String,
-        /// The system's word.
+        /// The operating system error.
         source: io::Error,
     },
-    /// A listener ended.
+    /// The HTTP server failed.
     #[error("the {0} listener failed")]
     Http(&'static str, #[source] io::Error),
     /// The gRPC server failed.
     #[error("the gRPC listener failed")]
     Grpc(#[from] tonic::transport::Error),
-    /// The descriptions of the services cannot be served.
-    #[error("gRPC reflection could not be set up")]
+    /// The gRPC reflection service could not be built.
+    #[error("could not set up gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
 fn cause(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "the port is in use: another clusterd or program has it".into(),
-        io::ErrorKind::AddrNotAvailable => "this host does not have that address".into(),
+        io::ErrorKind::AddrInUse => "the port is in use by another clusterd or another process".into(),
+        io::ErrorKind::AddrNotAvailable => "the address is not assigned to this host".into(),
         io::ErrorKind::PermissionDenied => {
-            "not permitted: ports below 1024 need a privilege".into()
+            "permission denied: ports below 1024 require privileges".into()
         }
         _ => error.to_string(),
     }
 }
 
-/// Both listeners, open, answering nothing yet.
+/// Listeners that are bound but not yet serving.
 pub struct Listeners {
     http: TcpListener,
     grpc: TcpListener,
@@ -229,10 +154,10 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Opens both.
+    /// Binds the HTTP and gRPC listeners.
     ///
     /// # Errors
-    /// [`Error::Listen`], naming the key and the address.
+    /// [`Error::Listen`], with the configuration key and the address.
     pub async fn open(options: &Options) -> Result<Listeners, Error> {
         let http = open("listen.http", &options.http).await?;
         let grpc = open("listen.grpc", &options.grpc).await?;
@@ -243,10 +168,10 @@ impl Listeners {
         })
     }
 
-    /// Where they listen: HTTP, gRPC.
+    /// Returns the bound HTTP and gRPC addresses, in that order.
     ///
     /// # Errors
-    /// The system does not say.
+    /// The local address of a socket could not be read.
     pub fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
         Ok((self.http.local_addr()?, self.grpc.local_addr()?))
     }
@@ -262,38 +187,38 @@ async fn open(key: &'static str, address: &str) -> Result<TcpListener, Error> {
         })
 }
 
-/// Opens both listeners and serves until `shutdown` is true.
+/// Binds both listeners and serves until `shutdown` is true.
 ///
 /// # Errors
-/// A listener cannot be opened or fails.
+/// A listener could not be bound or has failed.
 pub async fn serve(
     options: Options,
-    parts: Parts,
+    deps: Parts,
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), Error> {
     let listeners = Listeners::open(&options).await?;
-    listeners.serve(options, parts, shutdown).await
+    listeners.serve(options, deps, shutdown).await
 }
 
 impl Listeners {
-    /// Serves on both until `shutdown` is true.
+    /// Serves requests until `shutdown` is true.
     ///
     /// # Errors
-    /// A listener fails.
+    /// A listener has failed.
     pub async fn serve(
         self,
         options: Options,
-        parts: Parts,
+        deps: Parts,
         shutdown: watch::Receiver<bool>,
     ) -> Result<(), Error> {
-        let asks = asks::Asks::new(parts.board.clone(), Arc::clone(&parts.propose));
-        let followers = events::Followers::new(parts.board.clone());
+        let cluster = asks::Asks::new(deps.board.clone(), Arc::clone(&deps.propose));
+        let subscribers = events::Followers::new(deps.board.clone());
         let http = http::Http {
-            asks: asks.clone(),
-            followers: followers.clone(),
-            lease: Arc::clone(&parts.lease),
-            foresight: Arc::clone(&parts.foresight),
-            try_settings: Arc::clone(&parts.try_settings),
+            asks: cluster.clone(),
+            followers: subscribers.clone(),
+            lease: Arc::clone(&deps.lease),
+            foresight: Arc::clone(&deps.foresight),
+            try_settings: Arc::clone(&deps.try_settings),
             token: options.token.clone(),
             is_https: options.tls.is_some(),
             writers_need_certificate: options
@@ -301,14 +226,14 @@ impl Listeners {
                 .as_ref()
                 .is_some_and(|tls| tls.http_client_auth() != HttpClientAuth::None),
             headers: options.headers.clone(),
-            snapshots: parts.snapshots.clone(),
+            snapshots: deps.snapshots.clone(),
         };
-        let services = (asks, followers);
+        let services = (cluster, subscribers);
         let grpc = serve_grpc(
             self.grpc,
             self.local,
             &options,
-            parts,
+            deps,
             services,
             stopped(shutdown.clone()),
         );
@@ -318,7 +243,7 @@ impl Listeners {
 }
 
 async fn stopped(mut shutdown: watch::Receiver<bool>) {
-    // A sender that is gone means the runtime is: stop as well.
+    // A dropped sender means that the runtime has exited, so stop in that case too.
     let _ = shutdown.wait_for(|stop| *stop).await;
 }
 
@@ -339,7 +264,7 @@ async fn serve_http(
             handle.graceful_shutdown(Some(DRAIN_LIMIT));
         })
     };
-    let served = match tls {
+    let result = match tls {
         None => {
             let server = axum_server::from_tcp(listener).map_err(failed)?;
             server.handle(handle).serve(service).await
@@ -353,15 +278,15 @@ async fn serve_http(
         }
     };
     stopping.abort();
-    served.map_err(failed)
+    result.map_err(failed)
 }
 
 async fn serve_grpc(
     listener: TcpListener,
     local: Option<UnixListener>,
     options: &Options,
-    parts: Parts,
-    (asks, followers): (asks::Asks, events::Followers),
+    deps: Parts,
+    (cluster, subscribers): (asks::Asks, events::Followers),
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -378,7 +303,7 @@ async fn serve_grpc(
         .set_serving::<v1::discovery_server::DiscoveryServer<discovery::DiscoveryService>>()
         .await;
     reporter
-        .set_serving::<v1::events_server::EventsServer<events::EventsService>>()
+        .set_serving::<v1::events_server::EventsServer<events_service::EventsService>>()
         .await;
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(cluster_proto::FILE_DESCRIPTOR_SET)
@@ -389,56 +314,56 @@ async fn serve_grpc(
         .add_service(health)
         .add_service(reflection)
         .add_service(v1::discovery_server::DiscoveryServer::new(
-            discovery::DiscoveryService::new(asks.clone(), Arc::clone(&parts.lease)),
+            discovery::DiscoveryService::new(cluster.clone(), Arc::clone(&deps.lease)),
         ))
         .add_service(v1::events_server::EventsServer::new(
-            events::EventsService { followers },
+            events_service::EventsService { followers: subscribers },
         ))
         .add_service(v1::peer_server::PeerServer::new(peer::PeerService::new(
-            asks.clone(),
+            cluster.clone(),
             options.secret.clone(),
-            parts.peer,
+            deps.peer,
         )))
         .add_service(v1::snapshots_server::SnapshotsServer::new(
             snapshots::grpc::SnapshotService {
-                asks: asks.clone(),
-                lease: Arc::clone(&parts.lease),
-                shelf: parts.snapshots,
+                asks: cluster.clone(),
+                lease: Arc::clone(&deps.lease),
+                shelf: deps.snapshots,
                 token: options.token.clone(),
             },
         ))
         .add_service(v1::restores_server::RestoresServer::new(
             restores::RestoreService {
-                asks: asks.clone(),
-                lease: Arc::clone(&parts.lease),
-                planner: parts.restores,
+                asks: cluster.clone(),
+                lease: Arc::clone(&deps.lease),
+                planner: deps.restores,
                 token: options.token.clone(),
             },
         ))
         .add_service(v1::scrubs_server::ScrubsServer::new(scrubs::ScrubService {
-            asks: asks.clone(),
-            lease: Arc::clone(&parts.lease),
+            asks: cluster.clone(),
+            lease: Arc::clone(&deps.lease),
             token: options.token.clone(),
         }))
         .add_service(v1::planned_server::PlannedServer::new(
             planned::grpc::PlannedService {
-                asks: asks.clone(),
-                lease: Arc::clone(&parts.lease),
-                foresight: Arc::clone(&parts.foresight),
+                asks: cluster.clone(),
+                lease: Arc::clone(&deps.lease),
+                foresight: Arc::clone(&deps.foresight),
                 token: options.token.clone(),
             },
         ));
     let admin = v1::admin_server::AdminServer::new(admin::AdminService {
-        asks,
-        lease: parts.lease,
-        local: parts.local,
-        try_settings: parts.try_settings,
-        foresight: parts.foresight,
-        backups: parts.backups,
+        asks: cluster,
+        lease: deps.lease,
+        local: deps.local,
+        try_settings: deps.try_settings,
+        foresight: deps.foresight,
+        backups: deps.backups,
         token: options.token.clone(),
     });
     routes.add_service(admin.clone());
-    (parts.extend)(&mut routes);
+    (deps.extend)(&mut routes);
     let mut server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)));
@@ -448,16 +373,16 @@ async fn serve_grpc(
     let serving = server
         .add_routes(routes.routes())
         .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
-    // Streams of watchers never end by themselves, so there is no draining here.
+    // Watch streams never end on their own, so gRPC connections are not drained.
     tokio::select! {
-        served = serving => served.map_err(Error::from),
-        served = local_socket::serve(local, admin) => served.map_err(Error::from),
+        result = serving => result.map_err(Error::from),
+        result = local_socket::serve(local, admin) => result.map_err(Error::from),
         () = stop => Ok(()),
     }
 }
 
-/// The password in an `Authorization: Basic …` header, whatever the user is called: what was written for Patroni sends
-/// one. Source: RFC 7617.
+/// Extracts the password from an `Authorization: Basic …` header (RFC 7617), ignoring the user
+/// name. Clients written for Patroni authenticate this way.
 fn basic(header: &str) -> Option<String> {
     let (scheme, encoded) = header.trim().split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {
@@ -469,7 +394,7 @@ fn basic(header: &str) -> Option<String> {
         .map(|(_, password)| password.to_owned())
 }
 
-/// The token in an `Authorization: Bearer TOKEN` header.
+/// Extracts the token from an `Authorization: Bearer TOKEN` header.
 fn bearer(header: &str) -> Option<&str> {
     let (scheme, token) = header.trim().split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())

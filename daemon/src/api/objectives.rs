@@ -1,4 +1,4 @@
-//! What was promised and what was measured, as this member knows it.
+//! Compares the recovery objectives (RPO, RTO) with the measured values known to this member.
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use super::topology;
 use crate::board::Board;
 use crate::wire;
 
-/// All of them; `wall` is this host's clock since 1970.
-pub fn of(board: &Board, now: Moment, wall: Duration) -> Vec<Objective> {
-    let members = topology::members(board, now);
-    let primary = topology::open_primary(board, &members);
+/// Evaluates all objectives. `wall` is this host's time since the Unix epoch.
+pub fn of(local_status: &Board, now: Moment, wall: Duration) -> Vec<Objective> {
+    let members = topology::members(local_status, now);
+    let primary = topology::open_primary(local_status, &members);
     let archive = primary.and_then(|facts| facts.report?.health.archive.as_ref());
-    let recoverable = archive.and_then(|it| it.recoverable_unix_ms);
-    objectives::objectives(&board.state, recoverable, wire::millis(wall))
+    let recoverable = archive.and_then(|archive| archive.recoverable_unix_ms);
+    objectives::objectives(&local_status.state, recoverable, wire::millis(wall))
 }
 
-/// Encoded.
-pub fn encode(found: Vec<Objective>) -> Vec<v1::Objective> {
-    let one = |it: Objective| v1::Objective {
-        name: it.name.to_owned(),
-        limit_ms: it.limit_ms,
-        measured_ms: it.measured_ms,
-        at_unix_ms: it.at_unix_ms,
-        since_unix_ms: it.since_unix_ms,
-        of: it.of,
-        verdict: it.verdict.word().to_owned(),
+/// Converts objectives to their protobuf form.
+pub fn encode(evaluated: Vec<Objective>) -> Vec<v1::Objective> {
+    let encode_one = |objective: Objective| v1::Objective {
+        name: objective.name.to_owned(),
+        limit_ms: objective.limit_ms,
+        measured_ms: objective.measured_ms,
+        at_unix_ms: objective.at_unix_ms,
+        since_unix_ms: objective.since_unix_ms,
+        of: objective.of,
+        verdict: objective.verdict.word().to_owned(),
     };
-    found.into_iter().map(one).collect()
+    evaluated.into_iter().map(encode_one).collect()
 }

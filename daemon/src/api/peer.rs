@@ -1,4 +1,4 @@
-//! gRPC between members: checks who calls, then hands over to the backend.
+//! The gRPC service between members: authenticates the caller and delegates to the backend.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::exchange::PeerBackend;
 use crate::secret::{Call, ClusterSecret, PROOF_KEY};
 use crate::wire;
 
-/// The peer service.
+/// The gRPC peer service.
 pub struct PeerService {
     asks: Asks,
     secret: ClusterSecret,
@@ -20,23 +20,24 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    /// Over this backend; only callers that know `secret` get through.
-    pub fn new(asks: Asks, secret: ClusterSecret, backend: Arc<dyn PeerBackend>) -> PeerService {
+    /// Creates the service. Only callers that know `secret` reach `backend`.
+    pub fn new(cluster: Asks, secret: ClusterSecret, backend: Arc<dyn PeerBackend>) -> PeerService {
         PeerService {
-            asks,
+            asks: cluster,
             secret,
             backend,
         }
     }
 
-    /// Who calls: proven to know the secret, of this cluster's life, and meaning this member.
+    /// Returns the caller's name after checking that it knows the secret, belongs to the same
+    /// cluster and generation, and addressed this member.
     fn caller<T>(
         &self,
         request: &Request<T>,
         header: Option<&v1::PeerHeader>,
         method: &str,
     ) -> Result<MemberName, Status> {
-        let header = header.ok_or_else(|| Status::invalid_argument("the header is missing"))?;
+        let header = header.ok_or_else(|| Status::invalid_argument("the peer header is missing"))?;
         let proof = request
             .metadata()
             .get(PROOF_KEY)
@@ -50,31 +51,31 @@ impl PeerService {
         };
         if !proof.is_some_and(|proof| self.secret.is_proven(&call, proof)) {
             return Err(Status::unauthenticated(
-                "the caller does not know this cluster's secret (compare the secret files)",
+                "the caller's cluster secret does not match (compare the secret files)",
             ));
         }
-        let board = self.asks.board();
-        let Some(own) = &board.state.identity else {
+        let local_status = self.asks.board();
+        let Some(identity) = &local_status.state.identity else {
             return Err(Status::failed_precondition(
-                "this member's group has not formed yet",
+                "this member's cluster has not formed yet",
             ));
         };
-        if own.id.0 != header.cluster_id || own.generation.0 != header.generation {
+        if identity.id.0 != header.cluster_id || identity.generation.0 != header.generation {
             return Err(Status::failed_precondition(format!(
                 "this member belongs to cluster {} generation {}, the caller to {} generation {}",
-                own.id, own.generation, header.cluster_id, header.generation
+                identity.id, identity.generation, header.cluster_id, header.generation
             )));
         }
-        if board.me.as_str() != header.to {
+        if local_status.me.as_str() != header.to {
             return Err(Status::failed_precondition(format!(
-                "this is member {}, the caller meant {}",
-                board.me, header.to
+                "this is member {}, but the request is addressed to {}",
+                local_status.me, header.to
             )));
         }
         let from = wire::member_name("from", &header.from).map_err(invalid)?;
-        if !board.state.members.contains_key(&from) {
+        if !local_status.state.members.contains_key(&from) {
             return Err(Status::failed_precondition(format!(
-                "there is no member `{from}` here"
+                "`{from}` is not a member of this cluster"
             )));
         }
         Ok(from)
@@ -95,13 +96,13 @@ impl v1::peer_server::Peer for PeerService {
         let report = wire::decode_report(request.get_ref().report.as_ref()).map_err(invalid)?;
         if report.member != from {
             return Err(Status::invalid_argument(format!(
-                "{from} sent a report of {}",
+                "{from} sent a report for member {}",
                 report.member
             )));
         }
         let answer = match self.backend.report(report).await {
             Ok(view) => v1::report_reply::Answer::View(wire::encode_view(&view)),
-            Err(not) => v1::report_reply::Answer::NotLeader(wire::encode_not_leader(&not)),
+            Err(not_leader) => v1::report_reply::Answer::NotLeader(wire::encode_not_leader(&not_leader)),
         };
         Ok(Response::new(v1::ReportReply {
             answer: Some(answer),
@@ -119,13 +120,13 @@ impl v1::peer_server::Peer for PeerService {
         let command = wire::decode_command(version, &command).map_err(invalid)?;
         let answer = match self.backend.propose(from, command).await {
             Ok(()) => v1::propose_reply::Answer::Applied(v1::Done {}),
-            Err(ProposeError::Rejected(why)) => {
-                v1::propose_reply::Answer::Rejected(why.to_string())
+            Err(ProposeError::Rejected(reason)) => {
+                v1::propose_reply::Answer::Rejected(reason.to_string())
             }
-            Err(ProposeError::NoLeader(why)) => {
+            Err(ProposeError::NoLeader(reason)) => {
                 v1::propose_reply::Answer::NotLeader(v1::NotLeader {
                     leader: String::new(),
-                    why,
+                    why: reason,
                 })
             }
             Err(ProposeError::Unknown) => v1::propose_reply::Answer::Unknown(v1::Done {}),

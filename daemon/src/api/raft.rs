@@ -1,4 +1,4 @@
-//! The gRPC service that carries Raft messages between members. It translates and holds no rule.
+//! The gRPC service that carries Raft messages between members.
 
 use cluster_core::model::MemberName;
 use cluster_proto::v1;
@@ -15,17 +15,17 @@ use crate::raft::network::Method;
 use crate::raft::stream::UNANSWERED;
 use crate::raft::types::Identity;
 
-/// Messages of one stream that are being answered. Judgement: a leader sends two at once.
+/// Maximum number of messages in flight on one stream. Generous: a leader sends two at a time.
 const STREAM_DEPTH: usize = 64;
 
 type Answers = mpsc::Sender<Result<v1::AppendStreamReply, Status>>;
 
-/// The service over `inbox`; served before the group has formed.
+/// Creates the service for `inbox`. It must be served even before the Raft group has formed.
 pub fn service(inbox: Inbox) -> RaftServer<RaftService> {
     RaftServer::new(RaftService { inbox })
 }
 
-/// The service.
+/// The gRPC Raft service.
 #[derive(Clone)]
 pub struct RaftService {
     inbox: Inbox,
@@ -88,26 +88,26 @@ impl RaftService {
         })
     }
 
-    /// Answers the messages of a stream, several at once, until it ends or one is refused.
+    /// Handles the messages of a stream concurrently, until it ends or a message is rejected.
     async fn answer_all(
         self,
         mut messages: Streaming<v1::AppendStreamRequest>,
         proof: String,
-        to: Answers,
+        replies: Answers,
     ) {
         while let Ok(Some(message)) = messages.message().await {
-            // Waits when the caller does not read its answers.
-            let Ok(place) = to.clone().reserve_owned().await else {
+            // Applies backpressure if the caller does not read its replies.
+            let Ok(permit) = replies.clone().reserve_owned().await else {
                 return;
             };
             let (service, proof) = (self.clone(), proof.clone());
             tokio::spawn(async move {
                 let request = message.request.unwrap_or_default();
-                let answer = service.answer(Method::AppendStream, request, proof).await;
-                if message.number == UNANSWERED && answer.is_ok() {
+                let result = service.answer(Method::AppendStream, request, proof).await;
+                if message.number == UNANSWERED && result.is_ok() {
                     return;
                 }
-                place.send(answer.map(|reply| v1::AppendStreamReply {
+                permit.send(result.map(|reply| v1::AppendStreamReply {
                     number: message.number,
                     reply: Some(reply),
                 }));
@@ -138,10 +138,10 @@ impl Raft for RaftService {
         request: Request<Streaming<v1::AppendStreamRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let proof = proof(&request)?;
-        let (sender, answers) = mpsc::channel(STREAM_DEPTH);
+        let (sender, receiver) = mpsc::channel(STREAM_DEPTH);
         let service = self.clone();
         tokio::spawn(service.answer_all(request.into_inner(), proof, sender));
-        Ok(Response::new(ReceiverStream::new(answers)))
+        Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
     async fn vote(
@@ -164,21 +164,21 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::ProbeReply>, Status> {
         let proof = proof(&request)?;
         let v1::ProbeRequest { from, to } = request.into_inner();
-        let told = self.door()?.probed(&from, &to, &proof).map_err(refused)?;
-        let identity = told.identity.as_ref();
+        let reply = self.door()?.probed(&from, &to, &proof).map_err(refused)?;
+        let identity = reply.identity.as_ref();
         Ok(Response::new(v1::ProbeReply {
-            name: told.name,
+            name: reply.name,
             cluster_id: identity
-                .map(|known| known.cluster_id.clone())
+                .map(|identity| identity.cluster_id.clone())
                 .unwrap_or_default(),
-            generation: identity.map_or(0, |known| known.generation),
-            node_id: identity.map_or(0, |known| known.node_id),
-            store_is_empty: told.store_is_empty,
-            data_dir: told.data_dir,
-            system_identifier: told.system_identifier,
-            list_hash: told.list_hash,
-            boot_id: told.boot_id,
-            nonce: told.nonce,
+            generation: identity.map_or(0, |identity| identity.generation),
+            node_id: identity.map_or(0, |identity| identity.node_id),
+            store_is_empty: reply.store_is_empty,
+            data_dir: reply.data_dir,
+            system_identifier: reply.system_identifier,
+            list_hash: reply.list_hash,
+            boot_id: reply.boot_id,
+            nonce: reply.nonce,
         }))
     }
 

@@ -1,4 +1,4 @@
-//! gRPC for a restore of the whole cluster in place: what it would do, its beginning, how far it is, its end.
+//! The gRPC service for in-place point-in-time recovery of the cluster and for standalone restores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,33 +14,33 @@ use cluster_proto::v1::restore_target::Target;
 use jiff::Timestamp;
 use tonic::{Request, Response, Status};
 
-use super::RestoreControl;
+use super::backup_control::RestoreControl;
 use super::admin::{authorize, not_proposed};
 use super::asks::{Asks, new_request_id};
 use crate::board::{Board, LeaseView};
 use crate::secret::AdminToken;
 
-/// A copy for itself is removed after this, unless another time was asked for.
+/// Default lifetime of a standalone restore.
 const KEPT_FOR: Duration = Duration::from_secs(2 * 3600);
-/// It takes the room of a whole database: nobody may forget it for longer.
+/// Maximum lifetime of a standalone restore, which uses as much disk space as the database.
 const KEPT_AT_MOST: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The service.
+/// The gRPC restore service.
 pub struct RestoreService {
-    /// The board, and the way to propose.
+    /// Reads the local status and proposes commands.
     pub asks: Asks,
-    /// Whose clock says how old a report is.
+    /// Provides the monotonic clock for the age of reports.
     pub lease: Arc<dyn LeaseView>,
-    /// What this member would do; none without a repository that it can read.
+    /// Restore operations; `None` if this member has no readable repository.
     pub planner: Option<Arc<dyn RestoreControl>>,
-    /// The shared token; none refuses every change.
+    /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
 }
 
-fn target(asked: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
-    let asked = asked.and_then(|it| it.target.as_ref());
-    Ok(match asked {
-        None | Some(Target::Latest(false)) => return Err("to which moment?".to_owned()),
+fn target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
+    let params = params.and_then(|target| target.target.as_ref());
+    Ok(match params {
+        None | Some(Target::Latest(false)) => return Err("a recovery target is required".to_owned()),
         Some(Target::Latest(true)) => RestoreTarget::Latest,
         Some(Target::Time(text)) => {
             let at = cluster_backup::time::parse(text).map_err(|error| error.to_string())?;
@@ -49,12 +49,12 @@ fn target(asked: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
         Some(Target::Lsn(text)) => {
             let at = text.parse();
             RestoreTarget::Lsn(
-                at.map_err(|why: cluster_core::model::lsn::NotAnLsn| why.to_string())?,
+                at.map_err(|error: cluster_core::model::lsn::NotAnLsn| error.to_string())?,
             )
         }
         Some(Target::Xid(xid)) => RestoreTarget::Xid(*xid),
         Some(Target::Name(name)) if name.is_empty() => {
-            return Err("a restore point has a name".to_owned());
+            return Err("the restore point name must not be empty".to_owned());
         }
         Some(Target::Name(name)) => RestoreTarget::Name(name.clone()),
     })
@@ -64,42 +64,43 @@ fn some(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// How far it is, in a word and a sentence.
-fn stage(board: &Board, restore: &Restore) -> (&'static str, String) {
+/// Returns the name and a description of the current stage.
+fn stage(local_status: &Board, restore: &Restore) -> (&'static str, String) {
     let member = &restore.wish.member;
-    let report = match *member == board.me {
-        true => Some(&board.own),
-        false => board.reports.get(member).map(|seen| &seen.report),
+    let report = match *member == local_status.me {
+        true => Some(&local_status.own),
+        false => local_status.reports.get(member).map(|seen| &seen.report),
     };
-    let verdict = || report.map(|it| it.verdict.clone()).unwrap_or_default();
+    let verdict = || report.map(|report| report.verdict.clone()).unwrap_or_default();
     match &restore.stage {
         RestoreStage::Copying => {
-            let told = report.and_then(|it| it.health.restoring.clone());
-            let text = told.unwrap_or_else(|| format!("{member} begins to make the copy"));
+            let progress = report.and_then(|report| report.health.restoring.clone());
+            let text = progress.unwrap_or_else(|| format!("{member} is starting to restore the backup"));
             ("copying", text)
         }
-        RestoreStage::Copied(_) => ("turning", "the primary is taken away".to_owned()),
-        RestoreStage::Turned { .. } if board.state.awaited_copy().is_some() => {
+        RestoreStage::Copied(_) => ("turning", "stopping the current primary".to_owned()),
+        RestoreStage::Turned { .. } if local_status.state.awaited_copy().is_some() => {
             ("promoting", format!("{member}: {}", verdict()))
         }
         RestoreStage::Turned { .. } => {
-            let text = "the restored cluster is open; `clusterctl restore confirm` keeps it, `clusterctl restore undo` \
-                        goes back to what was before";
+            let text = "the restored cluster accepts connections; run `clusterctl restore confirm` to \
+             keep it or `clusterctl restore undo` to revert to the pre-restore data";
             ("open", text.to_owned())
         }
-        RestoreStage::Undoing(_) => ("undoing", "the primary is taken away".to_owned()),
-        RestoreStage::Undone if board.state.is_coming_back() => {
-            let text = "members put back what they had, and one of them becomes the primary";
+        RestoreStage::Undoing(_) => ("undoing", "stopping the current primary".to_owned()),
+        RestoreStage::Undone if local_status.state.is_coming_back() => {
+            let text = "members are reverting to their pre-restore data directories; one of them will \
+             become the primary";
             ("undoing", text.to_owned())
         }
-        RestoreStage::Undone => ("undone", "what was before counts again".to_owned()),
-        RestoreStage::Confirmed => ("confirmed", "what was before is given up".to_owned()),
-        RestoreStage::Failed { why } => ("failed", why.clone()),
+        RestoreStage::Undone => ("undone", "the cluster has reverted to the pre-restore data".to_owned()),
+        RestoreStage::Confirmed => ("confirmed", "the pre-restore data is discarded".to_owned()),
+        RestoreStage::Failed { why: reason } => ("failed", reason.clone()),
     }
 }
 
-fn message(board: &Board, restore: &Restore) -> v1::Restore {
-    let (stage, text) = stage(board, restore);
+fn message(local_status: &Board, restore: &Restore) -> v1::Restore {
+    let (stage, text) = stage(local_status, restore);
     let copy: Option<&RestoredCopy> = match &restore.stage {
         RestoreStage::Copied(copy) | RestoreStage::Turned { copy, .. } => Some(copy),
         RestoreStage::Copying
@@ -108,12 +109,12 @@ fn message(board: &Board, restore: &Restore) -> v1::Restore {
         | RestoreStage::Confirmed
         | RestoreStage::Failed { .. } => None,
     };
-    let told = board
+    let reports = local_status
         .reports
         .iter()
         .map(|(name, seen)| (name, &seen.report));
-    let told = told.filter(|(name, _)| **name != board.me);
-    let all = told.chain([(&board.me, &board.own)]);
+    let reports = reports.filter(|(name, _)| **name != local_status.me);
+    let all = reports.chain([(&local_status.me, &local_status.own)]);
     let keeping = all.filter(|(_, report)| report.health.keeps_aside.is_some());
     let mut keep_aside: Vec<String> = keeping.map(|(name, _)| name.to_string()).collect();
     keep_aside.sort();
@@ -125,66 +126,70 @@ fn message(board: &Board, restore: &Restore) -> v1::Restore {
         at_unix_ms: restore.at_unix_ms,
         stage: stage.to_owned(),
         text,
-        backup: copy.map(|it| it.backup.clone()).unwrap_or_default(),
-        end: copy.map(|it| it.end.to_string()).unwrap_or_default(),
-        timeline: copy.map_or(0, |it| it.timeline.0),
-        newest_commit_unix_ms: copy.and_then(|it| it.newest_commit_unix_ms),
+        backup: copy.map(|restored| restored.backup.clone()).unwrap_or_default(),
+        end: copy.map(|restored| restored.end.to_string()).unwrap_or_default(),
+        timeline: copy.map_or(0, |restored| restored.timeline.0),
+        newest_commit_unix_ms: copy.and_then(|restored| restored.newest_commit_unix_ms),
         keep_aside,
     }
 }
 
-/// The newest restore, as `status` and this service tell it.
-pub fn of(board: &Board) -> Option<v1::Restore> {
-    let restore = board.state.restore.as_ref()?;
-    Some(message(board, restore))
+/// Returns the latest restore in its protobuf form.
+pub fn of(local_status: &Board) -> Option<v1::Restore> {
+    let restore = local_status.state.restore.as_ref()?;
+    Some(message(local_status, restore))
 }
 
 impl RestoreService {
     fn planner(&self) -> Result<&Arc<dyn RestoreControl>, Status> {
         self.planner.as_ref().ok_or_else(|| {
             Status::failed_precondition(format!(
-                "{} has no repository of backups that it can read ([backup] and its identity in the config file)",
+                "{} has no readable backup repository (check [backup] and its identity in \
+                 the configuration file)",
                 self.asks.board().me
             ))
         })
     }
 
-    /// Proposes the end that `command` makes of the restore that is not over.
+    /// Proposes the command that confirms or undoes the current restore.
     async fn end(
         &self,
         dry_run: bool,
         command: impl FnOnce(RequestId) -> Command,
     ) -> Result<Response<v1::Restore>, Status> {
-        let board = self.asks.board();
-        let Some(restore) = &board.state.restore else {
+        let local_status = self.asks.board();
+        let Some(restore) = &local_status.state.restore else {
             return Err(Status::failed_precondition(
-                "the cluster was never restored",
+                "the cluster has never been restored",
             ));
         };
         let command = command(restore.id.clone());
         if dry_run {
-            let checked = self.asks.rehearse(command);
-            checked.map_err(|why| Status::failed_precondition(why.to_string()))?;
+            let result = self.asks.rehearse(command);
+            result.map_err(|error| Status::failed_precondition(error.to_string()))?;
         } else {
             self.asks.propose(command).await.map_err(not_proposed)?;
         }
-        let board = self.asks.board();
-        Ok(Response::new(of(&board).unwrap_or_default()))
+        let local_status = self.asks.board();
+        Ok(Response::new(of(&local_status).unwrap_or_default()))
     }
 
-    /// What is worth knowing before.
-    fn notes(&self, board: &Board, bytes: u64) -> Vec<String> {
+    /// Lists the warnings to show before a restore.
+    fn notes(&self, local_status: &Board, bytes: u64) -> Vec<String> {
         let mut notes = vec![
-            "everything committed after that, in every database, is taken out of the cluster; it is kept aside on each \
-             member until `clusterctl restore confirm`"
+            "all transactions committed after the recovery target are removed from every \
+             database; each member keeps its pre-restore data directory until `clusterctl \
+             restore confirm`"
                 .to_owned(),
-            "the cluster goes on until the copy is there; then sessions end, and writes pause for some seconds".to_owned(),
+            "the cluster stays available until the backup is restored; then sessions are \
+             terminated and writes pause for a few seconds".to_owned(),
         ];
-        for (name, seen) in board.reports.iter() {
+        for (name, seen) in local_status.reports.iter() {
             let free = seen.report.health.free_bytes;
             if let Some(free) = free.filter(|free| *free < bytes) {
                 notes.push(format!(
-                    "{name} has {free} bytes free: it can follow again only after `clusterctl restore confirm`"
+                    "{name} has only {free} bytes of free disk space and cannot rejoin as a \
+                     standby until `clusterctl restore confirm`"
                 ));
             }
         }
@@ -199,17 +204,17 @@ impl v1::restores_server::Restores for RestoreService {
         request: Request<v1::PlanRestoreRequest>,
     ) -> Result<Response<v1::RestorePlan>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let asked = request.into_inner();
-        let target = target(asked.target.as_ref()).map_err(Status::invalid_argument)?;
-        let board = self.asks.board();
+        let params = request.into_inner();
+        let target = target(params.target.as_ref()).map_err(Status::invalid_argument)?;
+        let local_status = self.asks.board();
         let planner = self.planner()?;
-        let backup = some(asked.backup);
+        let backup = some(params.backup);
         let planned = planner.plan(&target, backup.as_deref()).await;
         let planned = planned.map_err(Status::failed_precondition)?;
-        let mut notes = self.notes(&board, planned.bytes);
+        let mut notes = self.notes(&local_status, planned.bytes);
         notes.extend(planned.passed_over);
         Ok(Response::new(v1::RestorePlan {
-            member: board.me.to_string(),
+            member: local_status.me.to_string(),
             target: target.to_string(),
             backup: planned.backup,
             complete_unix_ms: planned.complete_unix_ms,
@@ -224,33 +229,33 @@ impl v1::restores_server::Restores for RestoreService {
         request: Request<v1::BeginRestoreRequest>,
     ) -> Result<Response<v1::Restore>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let asked = request.into_inner();
-        let target = target(asked.target.as_ref());
-        let member: Result<MemberName, _> = asked.member.parse();
+        let params = request.into_inner();
+        let target = target(params.target.as_ref());
+        let member: Result<MemberName, _> = params.member.parse();
         let (target, member) = match (target, member) {
             (Ok(target), Ok(member)) => (target, member),
             (target, member) => {
-                let member = member.err().map(|why| format!("member: {why}"));
+                let member = member.err().map(|error| format!("member: {error}"));
                 let problems: Vec<String> = target.err().into_iter().chain(member).collect();
                 return Err(Status::invalid_argument(problems.join("\n")));
             }
         };
-        let id = match asked.request_id.as_str() {
+        let id = match params.request_id.as_str() {
             "" => new_request_id(),
             id if id.len() <= 64 => RequestId(id.to_owned()),
             _ => return Err(Status::invalid_argument("request_id: longer than 64 bytes")),
         };
-        let wish = RestoreWish {
+        let restore_request = RestoreWish {
             target,
-            backup: some(asked.backup),
+            backup: some(params.backup),
             member,
-            by: asked.by,
+            by: params.by,
         };
-        let wish = Box::new(wish);
-        let begun = self.asks.propose(Command::BeginRestore { id, wish }).await;
-        begun.map_err(not_proposed)?;
-        let board = self.asks.board();
-        Ok(Response::new(of(&board).unwrap_or_default()))
+        let restore_request = Box::new(restore_request);
+        let result = self.asks.propose(Command::BeginRestore { id, wish: restore_request }).await;
+        result.map_err(not_proposed)?;
+        let local_status = self.asks.board();
+        Ok(Response::new(of(&local_status).unwrap_or_default()))
     }
 
     async fn start_sandbox(
@@ -258,23 +263,23 @@ impl v1::restores_server::Restores for RestoreService {
         request: Request<v1::StartSandboxRequest>,
     ) -> Result<Response<v1::Sandbox>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let asked = request.into_inner();
-        let target = target(asked.target.as_ref()).map_err(Status::invalid_argument)?;
-        let keep_for = match asked.keep_ms {
+        let params = request.into_inner();
+        let target = target(params.target.as_ref()).map_err(Status::invalid_argument)?;
+        let keep_for = match params.keep_ms {
             0 => KEPT_FOR,
-            more => Duration::from_millis(more).min(KEPT_AT_MOST),
+            requested_ms => Duration::from_millis(requested_ms).min(KEPT_AT_MOST),
         };
         let planner = self.planner()?;
-        let backup = some(asked.backup);
-        let made = planner.sandbox(&target, backup.as_deref(), keep_for, &asked.by);
-        let made = made.await.map_err(Status::failed_precondition)?;
+        let backup = some(params.backup);
+        let sandbox = planner.sandbox(&target, backup.as_deref(), keep_for, &params.by);
+        let sandbox = sandbox.await.map_err(Status::failed_precondition)?;
         let until = Timestamp::now() + keep_for;
         Ok(Response::new(v1::Sandbox {
             member: self.asks.board().me.to_string(),
-            folder: made.folder,
-            backup: made.backup,
-            at: made.at.to_string(),
-            newest_commit_unix_ms: made.newest_commit_unix_ms,
+            folder: sandbox.folder,
+            backup: sandbox.backup,
+            at: sandbox.at.to_string(),
+            newest_commit_unix_ms: sandbox.newest_commit_unix_ms,
             until_unix_ms: until.as_millisecond(),
         }))
     }
@@ -303,12 +308,12 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Restore>, Status> {
         authorize(self.token.as_ref(), &request)?;
         let v1::EndRestoreRequest { by, dry_run } = request.into_inner();
-        let refused = self
+        let obstacle = self
             .asks
             .board()
             .look(self.lease.now(), decide::cannot_undo);
-        if let Some(why) = refused {
-            return Err(Status::failed_precondition(why));
+        if let Some(reason) = obstacle {
+            return Err(Status::failed_precondition(reason));
         }
         self.end(dry_run, |id| Command::UndoRestore { id, by })
             .await

@@ -1,4 +1,4 @@
-//! gRPC for scrubs.
+//! The gRPC service that starts scrubs (data corruption checks) and lists their results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::secret::AdminToken;
 /// How long this member may take to apply a committed request.
 const APPLY_LIMIT: Duration = Duration::from_secs(5);
 
-pub(super) struct ScrubService {
+pub(in crate::api) struct ScrubService {
     pub asks: Asks,
     pub lease: Arc<dyn LeaseView>,
     pub token: Option<AdminToken>,
@@ -31,16 +31,16 @@ impl v1::scrubs_server::Scrubs for ScrubService {
         request: Request<v1::StartScrubRequest>,
     ) -> Result<Response<v1::StartScrubReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let mut board = self.asks.receiver();
-        let before = board.borrow().state.integrity.requested;
+        let mut local_status = self.asks.receiver();
+        let before = local_status.borrow().state.integrity.requested;
         let by = request.into_inner().by;
         self.asks
             .propose(Command::RequestScrub { by })
             .await
             .map_err(not_proposed)?;
-        let applied = board.wait_for(|board| board.state.integrity.requested > before);
+        let applied = local_status.wait_for(|local_status| local_status.state.integrity.requested > before);
         let index = match tokio::time::timeout(APPLY_LIMIT, applied).await {
-            Ok(Ok(board)) => board.state.integrity.requested,
+            Ok(Ok(local_status)) => local_status.state.integrity.requested,
             _ => None,
         };
         let index = index.ok_or_else(|| not_proposed(ProposeError::Unknown))?;

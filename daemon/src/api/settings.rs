@@ -1,5 +1,7 @@
-//! Settings over gRPC and HTTP: from text to one command, what it would change, and what is worth
-//! knowing about it. Nothing is decided here; the truth checks again when it applies.
+//! Plans and applies changes to the cluster settings; shared by HTTP and gRPC.
+//!
+//! The checks here only give early feedback: the state machine validates the command again when it
+//! is applied.
 
 use std::time::Duration;
 
@@ -14,72 +16,75 @@ use super::asks::Asks;
 use super::topology;
 use crate::board::{Board, ProposeError, TrySettings};
 
-/// What is asked.
+/// A requested change to the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// Only what is assigned changes.
+    /// Changes only the assigned settings.
     Assign(Vec<Assignment>),
-    /// What is not assigned gets its default.
+    /// Resets all settings that are not assigned to their defaults.
     Replace(Vec<Assignment>),
-    /// Back to an earlier revision.
+    /// Reverts to an earlier revision.
     Restore(u64),
 }
 
-/// A change that the truth, as known here, would take, and every PostgreSQL that could be asked.
+/// A change that is valid for the local cluster state and for PostgreSQL on every reachable member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
-    /// What is proposed.
+    /// The change to propose.
     change: SettingsChange,
-    /// The revision it is made for; none: whatever it is by then.
+    /// The revision that the change requires; `None` accepts any.
     expected: Option<u64>,
-    /// The settings with it.
+    /// The settings after the change.
     pub next: Settings,
-    /// What differs, as `key old -> new`.
+    /// The differences, as `key old -> new`.
     pub changes: Vec<String>,
-    /// In words, each way in which commits are confirmed by fewer than before.
+    /// A description of each way in which the change reduces durability.
     pub lowers: Vec<String>,
-    /// Worth knowing.
+    /// Warnings and hints for the operator.
     pub notes: Vec<String>,
 }
 
-/// What this wish would change. `expected` is the revision that was seen by whoever asks.
+/// Validates an update and computes its effect. `expected` is the revision that the client last
+/// read.
 ///
 /// # Errors
-/// Everything that will not do, whether a word, a number, the whole, or for PostgreSQL.
+/// All problems found: invalid keys or values, inconsistent settings, and parameters that
+/// PostgreSQL rejects.
 pub async fn plan(
-    asks: &Asks,
+    cluster: &Asks,
     try_settings: &dyn TrySettings,
     now: Moment,
-    wish: &Wish,
+    update: &Wish,
     expected: Option<u64>,
 ) -> Result<Planned, Vec<String>> {
-    let board = asks.board();
-    let before = &board.state.settings;
-    let (change, mut problems) = read(&board.state, wish);
+    let local_status = cluster.board();
+    let before = &local_status.state.settings;
+    let (change, mut problems) = read(&local_status.state, update);
     let next = change.applied_to(before);
     problems.extend(before.problems_from_afar(&next));
-    problems.extend(slow_timers(&board, now, next.preset));
-    // A whole document is made for what it was made from, and a preset was validated against it.
+    problems.extend(slow_timers(&local_status, now, next.preset));
+    // A full replacement is derived from the current revision and a preset is validated against it,
+    // so both require that revision.
     let expected = expected.or_else(|| {
-        let depends_on_it = change.whole.is_some() || change.preset.is_some();
-        depends_on_it.then(|| board.state.settings_revision())
+        let needs_revision = change.whole.is_some() || change.preset.is_some();
+        needs_revision.then(|| local_status.state.settings_revision())
     });
-    let rehearsed = asks.rehearse(Command::ChangeSettings {
+    let dry_run = cluster.rehearse(Command::ChangeSettings {
         change: Box::new(change.clone()),
         expected,
         by: String::new(),
     });
-    match rehearsed {
+    match dry_run {
         Ok(_) => {}
         Err(Rejected::BadSettings(more)) => problems.extend(more),
         Err(other) => problems.push(other.to_string()),
     }
     problems.dedup();
-    let mut notes = notes(&board, now, &next);
+    let mut notes = notes(&local_status, now, &next);
     if problems.is_empty() && before.is_news_for_postgres(&next) {
-        let tried = try_settings.try_settings(&next).await;
-        problems.extend(tried.problems);
-        notes.extend(tried.not_tried);
+        let validation = try_settings.try_settings(&next).await;
+        problems.extend(validation.problems);
+        notes.extend(validation.not_tried);
     }
     if !problems.is_empty() {
         return Err(problems);
@@ -96,20 +101,20 @@ pub async fn plan(
 
 /// Refuses a shorter lease that could expire during an election. Raft's timers are fixed when a
 /// daemon starts, whereas the lease changes at once.
-fn slow_timers(board: &Board, now: Moment, preset: Preset) -> Option<String> {
-    if preset.times().lease >= board.state.settings.times().lease {
+fn slow_timers(local_status: &Board, now: Moment, preset: Preset) -> Option<String> {
+    if preset.times().lease >= local_status.state.settings.times().lease {
         return None;
     }
-    let all = topology::members(board, now);
+    let all = topology::members(local_status, now);
     let slow = all.iter().filter_map(|facts| {
         let report = facts.report.filter(|_| facts.is_fresh);
-        let why = match report.map(|report| report.health.raft_election_ms) {
+        let reason = match report.map(|report| report.health.raft_election_ms) {
             Some(Some(ms)) if lease_survives(preset, Duration::from_millis(ms)) => return None,
-            Some(Some(ms)) => format!("needs up to {ms} ms"),
+            Some(Some(ms)) => format!("needs up to {ms} ms for an election"),
             Some(None) => "must be upgraded first".to_owned(),
             None => "is unreachable".to_owned(),
         };
-        Some(format!("{} {why}", facts.name))
+        Some(format!("{} {reason}", facts.name))
     });
     let (slow, preset) = (slow.collect::<Vec<_>>().join(", "), preset.word());
     (!slow.is_empty()).then(|| {
@@ -121,8 +126,8 @@ fn slow_timers(board: &Board, now: Moment, preset: Preset) -> Option<String> {
     })
 }
 
-fn read(state: &ClusterState, wish: &Wish) -> (SettingsChange, Vec<String>) {
-    match wish {
+fn read(state: &ClusterState, update: &Wish) -> (SettingsChange, Vec<String>) {
+    match update {
         Wish::Assign(assignments) => SettingsChange::read(assignments),
         Wish::Replace(assignments) => {
             let (change, problems) = SettingsChange::read(assignments);
@@ -130,60 +135,62 @@ fn read(state: &ClusterState, wish: &Wish) -> (SettingsChange, Vec<String>) {
             (SettingsChange::to(whole), problems)
         }
         Wish::Restore(revision) => {
-            let mut kept = state.settings_log.iter();
-            if let Some(found) = kept.find(|it| it.revision == *revision) {
+            let mut revisions = state.settings_log.iter();
+            if let Some(found) = revisions.find(|entry| entry.revision == *revision) {
                 return (SettingsChange::to(found.settings.clone()), Vec::new());
             }
-            let all = state.settings_log.iter().map(|it| it.revision.to_string());
+            let all = state.settings_log.iter().map(|entry| entry.revision.to_string());
             let all: Vec<String> = all.collect();
             let text = if all.is_empty() {
-                "revision: nothing was changed so far".to_owned()
+                "revision: the settings have never been changed".to_owned()
             } else {
-                format!("revision: {revision} is not kept ({})", all.join(", "))
+                format!("revision: {revision} is not in the settings history (available: {})", all.join(", "))
             };
             (SettingsChange::default(), vec![text])
         }
     }
 }
 
-/// Another member leads, and this one may hear a moment later that it is done.
+/// How long to wait for a committed change to be applied on this member, which may lag behind the
+/// leader.
 const SEEN_LIMIT: Duration = Duration::from_secs(1);
 
-/// Carries a plan out. Whoever asks this member next sees the new settings.
+/// Proposes a planned change, then waits briefly so that the next read from this member returns the
+/// new settings.
 ///
 /// # Errors
-/// Refused, no leader, or unknown.
-pub async fn carry_out(asks: &Asks, planned: &Planned, by: &str) -> Result<(), ProposeError> {
+/// The change was rejected, there is no leader, or the outcome is unknown.
+pub async fn carry_out(cluster: &Asks, planned: &Planned, by: &str) -> Result<(), ProposeError> {
     let command = Command::ChangeSettings {
         change: Box::new(planned.change.clone()),
         expected: planned.expected,
         by: by.to_owned(),
     };
-    let before = asks.board().state.settings_revision();
-    asks.propose(command).await?;
+    let before = cluster.board().state.settings_revision();
+    cluster.propose(command).await?;
     if !planned.changes.is_empty() {
-        let mut board = asks.receiver();
-        let seen = board.wait_for(|board| board.state.settings_revision() > before);
-        // It is done in any case.
-        let _ = tokio::time::timeout(SEEN_LIMIT, seen).await;
+        let mut local_status = cluster.receiver();
+        let applied = local_status.wait_for(|local_status| local_status.state.settings_revision() > before);
+        // The change is committed even if this times out.
+        let _ = tokio::time::timeout(SEEN_LIMIT, applied).await;
     }
     Ok(())
 }
 
-fn notes(board: &Board, now: Moment, next: &Settings) -> Vec<String> {
-    let before = &board.state.settings;
+fn notes(local_status: &Board, now: Moment, next: &Settings) -> Vec<String> {
+    let before = &local_status.state.settings;
     let mut notes = Vec::new();
-    if board.state.identity.is_none() {
-        notes.push("the group has not formed yet".to_owned());
+    if local_status.state.identity.is_none() {
+        notes.push("the cluster has not formed yet".to_owned());
     }
     if next.preset > before.preset {
-        let text = "lease and renewals change at once; Raft's own timers with the next restart of each \
-                    clusterd";
+        let text = "the lease duration and renewal interval change immediately; the Raft timers change \
+         when each clusterd is next restarted";
         notes.push(text.to_owned());
     }
     if next.parameter_maps() != before.parameter_maps() {
-        let text = "PostgreSQL takes them within moments; what waits for a restart is in `clusterctl list`, \
-                    and `clusterctl restart --pending` restarts one member after the other";
+        let text = "PostgreSQL reloads the parameters shortly; `clusterctl list` shows those that \
+         require a restart, and `clusterctl restart --pending` performs a rolling restart";
         notes.push(text.to_owned());
     }
     for name in before
@@ -192,54 +199,55 @@ fn notes(board: &Board, now: Moment, next: &Settings) -> Vec<String> {
         .filter(|name| !next.slots.contains_key(*name))
     {
         notes.push(format!(
-            "slot {name} is dropped on every member as soon as nobody uses it, and its place is lost"
+            "slot {name} will be dropped on every member once it is inactive, and its \
+             position will be lost"
         ));
     }
-    let confirming = |settings: &Settings| -> Vec<_> {
+    let sync_overrides = |settings: &Settings| -> Vec<_> {
         let members = settings.members.iter();
         members
-            .map(|(name, own)| (name.clone(), own.nosync, own.sync_priority))
+            .map(|(name, overrides)| (name.clone(), overrides.nosync, overrides.sync_priority))
             .filter(|(_, nosync, priority)| nosync.is_some() || priority.is_some())
             .collect()
     };
-    let is_about_commits =
-        next.durability() != before.durability() || confirming(next) != confirming(before);
-    if !is_about_commits {
+    let affects_durability =
+        next.durability() != before.durability() || sync_overrides(next) != sync_overrides(before);
+    if !affects_durability {
         return notes;
     }
-    let able = able(board, now, next);
+    let available = able(local_status, now, next);
     let wanted = u64::from(next.wanted_k());
-    if able < wanted {
-        let waits = match next.mode {
-            Mode::Strict if able < u64::from(next.k_min) => "writes wait until there are more",
-            Mode::Strict | Mode::Sync | Mode::Async => "it begins with those there are",
+    if available < wanted {
+        let consequence = match next.mode {
+            Mode::Strict if available < u64::from(next.k_min) => "writes will block until more are available",
+            Mode::Strict | Mode::Sync | Mode::Async => "the available ones will be used for now",
         };
         notes.push(format!(
-            "{wanted} should confirm and {able} could now: {waits}"
+            "{wanted} synchronous standbys requested, {available} currently available: {consequence}"
         ));
     }
     notes
-        .push("the rules follow one by one: `clusterctl status` shows how far they are".to_owned());
+        .push("the synchronous quorum changes in steps; `clusterctl status` shows the progress".to_owned());
     notes
 }
 
-/// How many standbys are heard and may confirm under `next`.
-fn able(board: &Board, now: Moment, next: &Settings) -> u64 {
-    let holder = board.state.granted().map(|reign| &reign.holder);
-    let may = |name: &cluster_core::model::MemberName| {
-        let member = board.state.members.get(name);
+/// Counts the reachable standbys that may be synchronous under `next`.
+fn able(local_status: &Board, now: Moment, next: &Settings) -> u64 {
+    let holder = local_status.state.granted().map(|epoch_state| &epoch_state.holder);
+    let is_eligible = |name: &cluster_core::model::MemberName| {
+        let member = local_status.state.members.get(name);
         member.is_some_and(|member| match next.members.get(name) {
-            Some(own) => own.over(&member.tags).sync_priority() > 0,
+            Some(overrides) => overrides.over(&member.tags).sync_priority() > 0,
             None => member.tags.sync_priority() > 0,
         })
     };
-    let heard = board.look(now, |view| {
+    let reachable = local_status.look(now, |view| {
         let standbys = decide::confirming(view).standbys.into_iter();
-        let heard = standbys.filter(|it| view.fresh(&it.member).is_some());
-        heard.map(|it| it.member).collect::<Vec<_>>()
+        let reachable = standbys.filter(|standby| view.fresh(&standby.member).is_some());
+        reachable.map(|standby| standby.member).collect::<Vec<_>>()
     });
-    heard
+    reachable
         .iter()
-        .filter(|name| Some(*name) != holder && may(name))
+        .filter(|name| Some(*name) != holder && is_eligible(name))
         .count() as u64
 }

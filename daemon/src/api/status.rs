@@ -1,5 +1,4 @@
-//! The rich answer of `GetStatus`, and the notes of a dry run: everything a person wants to know,
-//! gathered from the board. Pure.
+//! Builds the `GetStatus` reply and the notes of a dry run from the local status.
 
 use cluster_core::decide::explain::{self, Check, Outcome};
 use cluster_core::decide::{self, Confirmer, Confirming, Reason};
@@ -7,29 +6,29 @@ use cluster_core::model::lease::Moment;
 use cluster_core::model::{MemberKind, MemberName, PostgresStatus, RequestKind, RunKind};
 use cluster_proto::v1;
 
-use super::topology::{self, Facts};
+use super::topology::{self, Facts, Role};
 use crate::board::{Board, Foresight, Joiner, LeaseView};
 use crate::exchange::AgedVerdict;
 use crate::wire;
 
-/// The status as it is on `board` now.
-pub fn of(board: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1::Status {
+/// Builds the current cluster status.
+pub fn of(local_status: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1::Status {
     let now = lease.now();
-    let all = topology::members(board, now);
-    let voters = topology::voters(board, &all);
-    let state = &board.state;
+    let all = topology::members(local_status, now);
+    let voters = topology::voters(local_status, &all);
+    let state = &local_status.state;
     let identity = state.identity.as_ref();
-    let primary = topology::open_primary(board, &all)
-        .filter(|facts| *facts.name != board.me || board.serves_as_primary(lease));
-    let checks = board.look(now, explain::checks);
-    let confirming = board.look(now, decide::confirming);
-    let lease_left = lease_left(board, lease, &all);
+    let primary = topology::open_primary(local_status, &all)
+        .filter(|facts| *facts.name != local_status.me || local_status.serves_as_primary(lease));
+    let checks = local_status.look(now, explain::checks);
+    let confirming = local_status.look(now, decide::confirming);
+    let lease_left = lease_left(local_status, lease, &all);
     v1::Status {
-        cluster: identity.map(|own| own.name.to_string()).unwrap_or_default(),
-        cluster_id: identity.map(|own| own.id.to_string()).unwrap_or_default(),
-        generation: identity.map_or(0, |own| own.generation.0),
+        cluster: identity.map(|identity| identity.name.to_string()).unwrap_or_default(),
+        cluster_id: identity.map(|identity| identity.id.to_string()).unwrap_or_default(),
+        generation: identity.map_or(0, |identity| identity.generation.0),
         system_identifier: state.system_identifier.unwrap_or(0),
-        answered_by: board.me.to_string(),
+        answered_by: local_status.me.to_string(),
         epoch: state.epoch().0,
         reign: state.reign.as_ref().map(wire::reign),
         primary: primary
@@ -37,17 +36,17 @@ pub fn of(board: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1
             .unwrap_or_default(),
         members: all
             .iter()
-            .map(|facts| member(board, facts, &confirming))
+            .map(|facts| member(local_status, facts, &confirming))
             .collect(),
         rules: state.live_rules.iter().map(wire::rule).collect(),
         lease_left_ms: lease_left,
-        lease_ms: wire::millis(board.times.lease),
+        lease_ms: wire::millis(local_status.times.lease),
         preset: state.settings.preset.word().to_owned(),
         mode: state.settings.mode.word().to_owned(),
-        verdicts: verdicts(board, now, &checks),
+        verdicts: verdicts(local_status, now, &checks),
         checks: checks.into_iter().map(wire::check).collect(),
-        term: board.raft.term,
-        raft_leader: raft_leader(board)
+        term: local_status.raft.term,
+        raft_leader: raft_leader(local_status)
             .map(ToString::to_string)
             .unwrap_or_default(),
         voters_up: count(voters.up),
@@ -57,48 +56,48 @@ pub fn of(board: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight) -> v1
             by: pause.by.clone(),
             at_unix_ms: pause.at_unix_ms,
         }),
-        requests: requests(board),
+        requests: requests(local_status),
         schedules: state.schedules.iter().map(wire::schedule).collect(),
         maintenance: state
             .maintenance
             .iter()
-            .map(|(member, it)| wire::maintenance(member, it))
+            .map(|(member, maintenance)| wire::maintenance(member, maintenance))
             .collect(),
-        not_granted: board.not_granted.clone(),
-        candidates: candidates(board, now, foresight),
-        applied_index: board.applied_index,
+        not_granted: local_status.not_granted.clone(),
+        candidates: candidates(local_status, now, foresight),
+        applied_index: local_status.applied_index,
         maximum_lag_on_failover_bytes: state.settings.maximum_lag_on_failover_bytes,
         initializer: state
             .initializer
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
-        last_failover_ms: board.last_failover.map(wire::millis),
-        blocked: board.look(now, decide::blocked).as_ref().map(wire::blocked),
+        last_failover_ms: local_status.last_failover.map(wire::millis),
+        blocked: local_status.look(now, decide::blocked).as_ref().map(wire::blocked),
         confirming: Some(wire::confirming(&confirming, state.settings.mode)),
         backups: wire::scheduled_runs(state, RunKind::Backup),
         verifications: wire::scheduled_runs(state, RunKind::Verify),
         prunings: wire::scheduled_runs(state, RunKind::Prune),
         objectives: Vec::new(),
-        audit: board.audit().map(wire::audit),
+        audit: local_status.audit().map(wire::audit),
         standby_cluster: state
             .settings
             .standby_cluster
             .as_ref()
             .map(ToString::to_string),
-        joiners: board.joiners.iter().map(|it| joiner(board, it)).collect(),
+        joiners: local_status.joiners.iter().map(|applicant| joiner(local_status, applicant)).collect(),
         fence_in_ms: lease_left
-            .map(|left| left.saturating_sub(wire::millis(board.times.stop_soft))),
+            .map(|left| left.saturating_sub(wire::millis(local_status.times.stop_soft))),
     }
 }
 
 /// The last decisions. `all-well` is left out while a check fails: it may come from a leader that is
 /// no longer reachable, or from an older release.
-fn verdicts(board: &Board, now: Moment, checks: &[Check]) -> Vec<v1::VerdictLine> {
+fn verdicts(local_status: &Board, now: Moment, checks: &[Check]) -> Vec<v1::VerdictLine> {
     let is_failing = checks
         .iter()
         .any(|check| matches!(check.outcome, Outcome::Failed(_)));
-    board
+    local_status
         .verdicts
         .iter()
         .filter(|line| !is_failing || line.code != Reason::AllWell.code())
@@ -106,10 +105,10 @@ fn verdicts(board: &Board, now: Moment, checks: &[Check]) -> Vec<v1::VerdictLine
         .collect()
 }
 
-/// The standbys that an automatic failover could promote, and the reasons against the others.
-fn candidates(board: &Board, now: Moment, foresight: &dyn Foresight) -> Vec<v1::Candidate> {
-    let obstacle = board.look(now, explain::obstacle);
-    let all = foresight.candidates(board).into_iter();
+/// Lists the standbys, with the reasons why an automatic failover could not promote them, if any.
+fn candidates(local_status: &Board, now: Moment, foresight: &dyn Foresight) -> Vec<v1::Candidate> {
+    let obstacle = local_status.look(now, explain::obstacle);
+    let all = foresight.candidates(local_status).into_iter();
     all.map(|mut candidate| {
         if candidate.reasons.is_empty() {
             candidate
@@ -125,41 +124,41 @@ fn candidates(board: &Board, now: Moment, foresight: &dyn Foresight) -> Vec<v1::
     .collect()
 }
 
-fn joiner(board: &Board, asks: &Joiner) -> v1::Joiner {
+fn joiner(local_status: &Board, joiner: &Joiner) -> v1::Joiner {
     v1::Joiner {
-        name: asks.name.to_string(),
-        peer: asks.peer.clone(),
-        is_witness: asks.kind == MemberKind::Witness,
-        is_member: board.state.members.contains_key(&asks.name),
+        name: joiner.name.to_string(),
+        peer: joiner.peer.clone(),
+        is_witness: joiner.kind == MemberKind::Witness,
+        is_member: local_status.state.members.contains_key(&joiner.name),
     }
 }
 
-/// What a dry run says besides "would be accepted".
+/// Describes the expected effects of a request, for a dry run.
 pub fn notes(
-    board: &Board,
+    local_status: &Board,
     now: Moment,
     foresight: &dyn Foresight,
     kind: &RequestKind,
 ) -> Vec<String> {
     let mut notes = Vec::new();
-    if board.state.pause.is_some() {
+    if local_status.state.pause.is_some() {
         notes.push("the cluster is paused".to_owned());
     }
     if *kind == RequestKind::RestartPending {
-        for facts in topology::members(board, now) {
-            let each = facts.pending().iter();
-            notes.extend(each.map(|it| format!("{}: {it}", facts.name)));
+        for facts in topology::members(local_status, now) {
+            let parameters = facts.pending().iter();
+            notes.extend(parameters.map(|parameter| format!("{}: {parameter}", facts.name)));
         }
-        notes.extend(recorded_first(board, now));
+        notes.extend(recorded_first(local_status, now));
         if notes.is_empty() {
-            notes.push("nothing waits for a restart".to_owned());
+            notes.push("no member has a pending restart".to_owned());
         }
         return notes;
     }
     if !kind.moves_primary() {
         return notes;
     }
-    let candidates = foresight.candidates(board);
+    let candidates = foresight.candidates(local_status);
     let wanted = kind.names();
     match candidates
         .iter()
@@ -167,21 +166,21 @@ pub fn notes(
     {
         Some(candidate) if candidate.reasons.is_empty() => {
             notes.push(format!("{} would become primary", candidate.member));
-            notes.extend(lost_slots(board, &candidate.member));
+            notes.extend(lost_slots(local_status, &candidate.member));
         }
         Some(candidate) => notes.extend(
             candidate
                 .reasons
                 .iter()
-                .map(|why| format!("{}: {why}", candidate.member)),
+                .map(|reason| format!("{}: {reason}", candidate.member)),
         ),
         None => notes.push("no member could become primary".to_owned()),
     }
-    if let Some(blocked) = board.look(now, decide::blocked) {
-        notes.push(format!("may be lost: {}", blocked.at_risk));
+    if let Some(blocked) = local_status.look(now, decide::blocked) {
+        notes.push(format!("possible data loss: {}", blocked.at_risk));
     }
-    notes.push("the new primary is on a new timeline; UNLOGGED tables are emptied".to_owned());
-    for facts in topology::members(board, now) {
+    notes.push("the new primary starts a new timeline; UNLOGGED tables are emptied".to_owned());
+    for facts in topology::members(local_status, now) {
         if let Some(PostgresStatus::Primary(primary)) = facts.report.map(|r| &r.postgres) {
             if primary.prepared_transactions > 0 {
                 notes.push(format!(
@@ -192,7 +191,7 @@ pub fn notes(
             if primary.oldest_transaction_ms > 10_000 {
                 let seconds = primary.oldest_transaction_ms / 1000;
                 notes.push(format!(
-                    "a transaction has been open for {seconds} s; it is ended"
+                    "a transaction has been open for {seconds} s and will be aborted"
                 ));
             }
         }
@@ -203,15 +202,16 @@ pub fn notes(
     notes
 }
 
-/// From the own lease when this member holds it, else from the holder's report.
-fn lease_left(board: &Board, lease: &dyn LeaseView, members: &[Facts<'_>]) -> Option<u64> {
-    let reign = board.state.granted()?;
-    if reign.holder == board.me {
+/// Returns the remaining lease time in milliseconds: from the local lease if this member holds it,
+/// otherwise from the holder's report.
+fn lease_left(local_status: &Board, lease: &dyn LeaseView, members: &[Facts<'_>]) -> Option<u64> {
+    let epoch_state = local_status.state.granted()?;
+    if epoch_state.holder == local_status.me {
         let holder = lease.holder();
         let left = holder.valid_until.since(lease.now());
-        return (holder.epoch == reign.epoch).then(|| wire::millis(left));
+        return (holder.epoch == epoch_state.epoch).then(|| wire::millis(left));
     }
-    let facts = members.iter().find(|facts| *facts.name == reign.holder)?;
+    let facts = members.iter().find(|facts| *facts.name == epoch_state.holder)?;
     let left = facts.report?.lease_left_ms?;
     Some(left.saturating_sub(wire::millis(facts.age?)))
 }
@@ -220,62 +220,65 @@ fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-fn raft_leader(board: &Board) -> Option<&MemberName> {
-    board
+fn raft_leader(local_status: &Board) -> Option<&MemberName> {
+    local_status
         .state
-        .member_of(board.raft.leader?)
+        .member_of(local_status.raft.leader?)
         .map(|(name, _)| name)
 }
 
-/// Open ones first, then ended ones, newest first.
-fn requests(board: &Board) -> Vec<v1::Request> {
-    let mut all: Vec<_> = board.state.requests.values().collect();
+/// Lists open requests before ended ones, newest first within each group.
+fn requests(local_status: &Board) -> Vec<v1::Request> {
+    let mut all: Vec<_> = local_status.state.requests.values().collect();
     all.sort_by_key(|request| (!request.is_open(), std::cmp::Reverse(request.index)));
     all.into_iter().map(wire::request).collect()
 }
 
-/// Lower values that only the primary can record: then it does not come last.
-fn recorded_first(board: &Board, now: Moment) -> Option<String> {
-    let holder = &board.state.granted()?.holder;
-    let all = topology::members(board, now);
+/// Notes when the primary must restart before the standbys, because only the primary can record
+/// lowered parameter values in the WAL.
+fn recorded_first(local_status: &Board, now: Moment) -> Option<String> {
+    let holder = &local_status.state.granted()?.holder;
+    let all = topology::members(local_status, now);
     let facts = all.iter().find(|facts| facts.name == holder)?;
-    let held = facts.pending().iter().filter(|it| it.is_held);
-    let held: Vec<&str> = held.map(|it| it.name.as_str()).collect();
-    (!held.is_empty() && board.state.never_promoted(holder).is_none()).then(|| {
+    let held = facts.pending().iter().filter(|parameter| parameter.is_held);
+    let held: Vec<&str> = held.map(|parameter| parameter.name.as_str()).collect();
+    (!held.is_empty() && local_status.state.never_promoted(holder).is_none()).then(|| {
         format!(
-            "{holder}, the primary, would be restarted in place before the standbys, to record the lower {}",
+            "the primary {holder} would be restarted in place before the standbys, to record \
+             the lower value of {}",
             held.join(", ")
         )
     })
 }
 
-/// Permanent slots whose consumers could not go on there.
-fn lost_slots(board: &Board, to: &MemberName) -> Vec<String> {
-    let report = if *to == board.me {
-        Some(&board.own)
+/// Lists the permanent slots whose consumers could not resume on `to`.
+fn lost_slots(local_status: &Board, to: &MemberName) -> Vec<String> {
+    let report = if *to == local_status.me {
+        Some(&local_status.own)
     } else {
-        board.reports.get(to).map(|seen| &seen.report)
+        local_status.reports.get(to).map(|seen| &seen.report)
     };
     let slots = report.into_iter().flat_map(|report| &report.health.slots);
-    let lost = slots.filter(|it| it.is_permanent);
-    lost.filter_map(|it| Some(format!("slot {}: {}", it.name, it.trouble.as_ref()?)))
+    let lost = slots.filter(|slot| slot.is_permanent);
+    lost.filter_map(|slot| Some(format!("slot {}: {}", slot.name, slot.trouble.as_ref()?)))
         .collect()
 }
 
-/// For how long something the primary has flushed has been missing on this standby, milliseconds.
-pub fn receive_delay(board: &Board, name: &MemberName) -> Option<u64> {
-    let holder = &board.state.granted()?.holder;
-    let report = if *holder == board.me {
-        &board.own
+/// Returns how long this standby has been missing WAL that the primary has flushed, in
+/// milliseconds.
+pub fn receive_delay(local_status: &Board, name: &MemberName) -> Option<u64> {
+    let holder = &local_status.state.granted()?.holder;
+    let report = if *holder == local_status.me {
+        &local_status.own
     } else {
-        &board.reports.get(holder)?.report
+        &local_status.reports.get(holder)?.report
     };
-    let seen = report.sync.as_ref()?.standbys.iter();
-    let mut seen = seen.filter(|it| it.member == *name && it.is_connected);
-    seen.next().map(|it| it.late_for_ms.unwrap_or(0))
+    let standbys = report.sync.as_ref()?.standbys.iter();
+    let mut standbys = standbys.filter(|standby| standby.member == *name && standby.is_connected);
+    standbys.next().map(|standby| standby.late_for_ms.unwrap_or(0))
 }
 
-/// How old what this standby has not replayed is, as it says itself, milliseconds.
+/// Returns the replay delay that this standby reports, in milliseconds.
 pub fn replay_delay(facts: &Facts<'_>) -> Option<u64> {
     match facts.report.map(|report| &report.postgres) {
         Some(PostgresStatus::Standby(standby)) => standby.replay_delay_ms,
@@ -283,11 +286,11 @@ pub fn replay_delay(facts: &Facts<'_>) -> Option<u64> {
     }
 }
 
-fn member(board: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v1::MemberStatus {
+fn member(local_status: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v1::MemberStatus {
     let confirmer: Option<&Confirmer> = confirming
         .standbys
         .iter()
-        .find(|it| it.member == *facts.name);
+        .find(|entry| entry.member == *facts.name);
     let announced = facts
         .report
         .map_or(&facts.member.tags, |report| &report.tags);
@@ -296,13 +299,13 @@ fn member(board: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v1::Memb
         Some(PostgresStatus::Standby(standby)) => standby.follows.as_ref().map(|from| from.epoch.0),
         _ => None,
     };
-    let life = report
+    let incarnation = report
         .and_then(|report| report.incarnation)
         .or(facts.member.incarnation);
     v1::MemberStatus {
         name: facts.name.to_string(),
         node_id: facts.member.node.0,
-        role: super::discovery::wire_role(facts.role).into(),
+        role: wire_role(facts.role).into(),
         state: facts.state.to_owned(),
         addresses: Some(wire::addresses(&facts.member.addresses)),
         timeline: facts.timeline.map(|timeline| timeline.0),
@@ -312,7 +315,7 @@ fn member(board: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v1::Memb
         replay_lag_bytes: facts.replay_lag(),
         replay_delay_ms: replay_delay(facts),
         tags: Some(wire::tags(
-            &board.state.tags_in_force(facts.name, announced),
+            &local_status.state.tags_in_force(facts.name, announced),
         )),
         pending_restart: !facts.pending().is_empty(),
         pending: facts.pending().iter().map(wire::pending).collect(),
@@ -334,9 +337,9 @@ fn member(board: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v1::Memb
             .map(|report| report.version.clone())
             .unwrap_or_default(),
         server_version: report.and_then(|report| report.server_version),
-        incarnation: life.map(|life| life.to_string()).unwrap_or_default(),
-        is_raft_leader: board.raft.leader == Some(facts.member.node),
-        is_voter: board.raft.voters.contains(&facts.member.node),
+        incarnation: incarnation.map(|incarnation| incarnation.to_string()).unwrap_or_default(),
+        is_raft_leader: local_status.raft.leader == Some(facts.member.node),
+        is_voter: local_status.raft.voters.contains(&facts.member.node),
         follows_epoch,
         not_promotable: report
             .map(|report| report.not_promotable.clone())
@@ -346,11 +349,11 @@ fn member(board: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v1::Memb
             .unwrap_or_default(),
         is_joining: facts.member.joining.is_some(),
         free_bytes: report.and_then(|report| report.health.free_bytes),
-        confirms: confirmer.is_some_and(|it| it.confirms),
+        confirms: confirmer.is_some_and(|entry| entry.confirms),
         why_not_confirming: confirmer
-            .and_then(|it| it.why_not.clone())
+            .and_then(|entry| entry.why_not.clone())
             .unwrap_or_default(),
-        receive_delay_ms: receive_delay(board, facts.name),
+        receive_delay_ms: receive_delay(local_status, facts.name),
         commit_overrides: report
             .map(|report| report.health.commit_overrides.clone())
             .unwrap_or_default(),
@@ -359,5 +362,17 @@ fn member(board: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v1::Memb
         archive: report
             .and_then(|report| report.health.archive.as_ref())
             .map(wire::archive),
+    }
+}
+
+/// Converts a role to its protobuf form.
+pub fn wire_role(role: Role) -> v1::Role {
+    match role {
+        Role::Primary => v1::Role::Primary,
+        Role::Standby => v1::Role::Standby,
+        Role::SyncStandby => v1::Role::SyncStandby,
+        Role::QuorumStandby => v1::Role::QuorumStandby,
+        Role::StandbyLeader => v1::Role::StandbyLeader,
+        Role::Witness => v1::Role::Witness,
     }
 }

@@ -1,5 +1,6 @@
-//! Who is what, as the board shows it: the one place where the edges derive roles, states and lags,
-//! so that HTTP, metrics, discovery and admin cannot differ. Pure; `now` is an argument.
+//! Derives the role, state and lag of each member from the local status.
+//!
+//! HTTP, gRPC and the metrics all use these functions, so they cannot disagree.
 
 use std::time::Duration;
 
@@ -13,64 +14,65 @@ use cluster_core::model::{
 
 use crate::board::Board;
 
-/// What a member is in the cluster now.
+/// A member's current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Holds the newest reign and was promoted in it.
+    /// Holds the latest epoch and has been promoted in it.
     Primary,
-    /// Holds a copy.
+    /// An asynchronous standby.
     Standby,
-    /// Every commit waits for it.
+    /// A standby that every commit waits for.
     SyncStandby,
-    /// One of those whose quorum every commit waits for.
+    /// A standby that takes part in quorum commit.
     QuorumStandby,
-    /// In a standby cluster: streams from the other cluster's primary, for all.
+    /// In a standby cluster, the member that streams from the upstream primary and feeds the other
+    /// members.
     StandbyLeader,
-    /// Votes only.
+    /// Votes in Raft but runs no PostgreSQL.
     Witness,
 }
 
-/// One member, seen from here.
+/// This member's view of one cluster member.
 #[derive(Clone, Debug)]
 pub struct Facts<'a> {
-    /// Its name.
+    /// The member's name.
     pub name: &'a MemberName,
-    /// What is replicated of it.
+    /// The member's entry in the cluster state.
     pub member: &'a Member,
-    /// Its newest report, however old.
+    /// The latest report, regardless of its age.
     pub report: Option<&'a MemberReport>,
-    /// How old that is.
+    /// The age of `report`.
     pub age: Option<Duration>,
-    /// Heard lately enough to believe its report.
+    /// Whether `report` is at most one lease duration old.
     pub is_fresh: bool,
-    /// What it is.
+    /// The member's role.
     pub role: Role,
-    /// Patroni's word; `streaming` for a standby that does; `unknown` when not fresh.
+    /// Patroni's state name: `streaming` for a streaming standby, `unknown` without a fresh report.
     pub state: &'static str,
-    /// Its timeline.
+    /// The current timeline.
     pub timeline: Option<TimelineId>,
-    /// Standby: the end of its WAL. Primary: its flush position.
+    /// The end of WAL on a standby, or the flush LSN on the primary.
     pub receive: Option<Lsn>,
-    /// Standby: replayed up to here.
+    /// The replay LSN of a standby.
     pub replay: Option<Lsn>,
-    /// The primary's flush position as far as known here, for the lags of this member.
+    /// The last known flush LSN of the primary, from which lag is computed.
     primary_flush: Option<Lsn>,
 }
 
 impl Facts<'_> {
-    /// What takes effect with the next start of its server; nothing when it was not heard lately.
+    /// Returns the parameters that require a restart; empty without a fresh report.
     pub fn pending(&self) -> &[PendingRestart] {
         self.report
             .filter(|_| self.is_fresh)
             .map_or(&[], MemberReport::pending_restart)
     }
 
-    /// Bytes received behind the primary.
+    /// Returns the receive lag in bytes.
     pub fn receive_lag(&self) -> Option<u64> {
         self.lag(self.receive)
     }
 
-    /// Bytes replayed behind the primary.
+    /// Returns the replay lag in bytes.
     pub fn replay_lag(&self) -> Option<u64> {
         self.lag(self.replay)
     }
@@ -85,17 +87,17 @@ impl Facts<'_> {
     }
 }
 
-/// Every member, by name.
-pub fn members(board: &Board, now: Moment) -> Vec<Facts<'_>> {
-    let primary_flush = primary_flush(board);
-    board
+/// Returns all members, sorted by name.
+pub fn members(local_status: &Board, now: Moment) -> Vec<Facts<'_>> {
+    let primary_flush = primary_flush(local_status);
+    local_status
         .state
         .members
         .iter()
         .map(|(name, member)| {
-            let (report, age) = report_of(board, name, now);
-            let is_fresh = age.is_some_and(|age| age <= board.times.lease);
-            let role = role(&board.state, name, member, report);
+            let (report, age) = report_of(local_status, name, now);
+            let is_fresh = age.is_some_and(|age| age <= local_status.times.lease);
+            let role = role(&local_status.state, name, member, report);
             let (timeline, receive, replay) = positions(report);
             let state = match report {
                 Some(report) if is_fresh => state_word(report, role),
@@ -118,18 +120,18 @@ pub fn members(board: &Board, now: Moment) -> Vec<Facts<'_>> {
         .collect()
 }
 
-/// A member's newest report and its age; the own one is never older than the last observation.
+/// Returns a member's latest report and its age. This member's own report always has age zero.
 fn report_of<'a>(
-    board: &'a Board,
+    local_status: &'a Board,
     name: &MemberName,
     now: Moment,
 ) -> (Option<&'a MemberReport>, Option<Duration>) {
-    if *name == board.me {
-        return (Some(&board.own), Some(Duration::ZERO));
+    if *name == local_status.me {
+        return (Some(&local_status.own), Some(Duration::ZERO));
     }
-    let waited = now.since(board.merged_at);
-    match board.reports.get(name) {
-        Some(seen) => (Some(&seen.report), Some(seen.age + waited)),
+    let since_merge = now.since(local_status.merged_at);
+    match local_status.reports.get(name) {
+        Some(seen) => (Some(&seen.report), Some(seen.age + since_merge)),
         None => (None, None),
     }
 }
@@ -145,27 +147,28 @@ fn role(
     }
     if state
         .followable()
-        .is_some_and(|reign| reign.holder == *name)
+        .is_some_and(|epoch_state| epoch_state.holder == *name)
     {
         return Role::Primary;
     }
     if state.leader_of_standbys() == Some(name) {
         return Role::StandbyLeader;
     }
-    let life = report
+    let incarnation = report
         .and_then(|report| report.incarnation)
         .or(member.incarnation);
-    sync_role(state, name, life)
+    sync_role(state, name, incarnation)
 }
 
-/// Whether commits wait for this standby, by the activated rule: a proposal proves nothing yet.
-pub fn sync_role(state: &ClusterState, name: &MemberName, life: Option<Incarnation>) -> Role {
-    let Some(rule) = state.activated_rule().filter(|rule| rule.k > 0) else {
+/// Returns a standby's role in the activated synchronous quorum. A quorum that is only proposed
+/// guarantees nothing yet.
+pub fn sync_role(state: &ClusterState, name: &MemberName, incarnation: Option<Incarnation>) -> Role {
+    let Some(quorum) = state.activated_rule().filter(|quorum| quorum.k > 0) else {
         return Role::Standby;
     };
-    match (rule.set.get(name), life) {
-        (Some(named), Some(life)) if *named == life => {
-            if u64::from(rule.k) >= rule.set.len() as u64 {
+    match (quorum.set.get(name), incarnation) {
+        (Some(listed), Some(incarnation)) if *listed == incarnation => {
+            if u64::from(quorum.k) >= quorum.set.len() as u64 {
                 Role::SyncStandby
             } else {
                 Role::QuorumStandby
@@ -190,16 +193,16 @@ fn positions(report: Option<&MemberReport>) -> (Option<TimelineId>, Option<Lsn>,
     }
 }
 
-/// The primary's flush position as far as it is known here: its own report, or what standbys were
-/// last told of it.
-pub fn primary_flush(board: &Board) -> Option<Lsn> {
-    let others = board
+/// Returns the last known flush LSN of the primary, from its own report or from the standbys' WAL
+/// receivers.
+pub fn primary_flush(local_status: &Board) -> Option<Lsn> {
+    let others = local_status
         .reports
         .iter()
-        .filter(|(name, _)| **name != board.me)
+        .filter(|(name, _)| **name != local_status.me)
         .map(|(_, seen)| &seen.report.postgres);
     others
-        .chain([&board.own.postgres])
+        .chain([&local_status.own.postgres])
         .filter_map(upstream_position)
         .max()
 }
@@ -215,7 +218,7 @@ fn upstream_position(postgres: &PostgresStatus) -> Option<Lsn> {
     }
 }
 
-/// Patroni's word for the state of a PostgreSQL.
+/// Returns Patroni's name for the state of PostgreSQL.
 pub fn postgres_word(report: &MemberReport) -> &'static str {
     let busy_with = report.busy.as_ref().map(|busy| busy.with.as_str());
     match (&report.postgres, busy_with) {
@@ -241,7 +244,7 @@ fn state_word(report: &MemberReport, role: Role) -> &'static str {
     }
 }
 
-/// Patroni's word for where a standby gets its WAL from, when it gets any.
+/// Returns Patroni's name for a standby's WAL source, if it has one.
 pub fn replication_state(report: &MemberReport) -> Option<&'static str> {
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
@@ -252,7 +255,7 @@ pub fn replication_state(report: &MemberReport) -> Option<&'static str> {
     }
 }
 
-/// Whether this standby's receiver says it streams.
+/// Whether the standby's WAL receiver is streaming.
 pub fn is_streaming(report: &MemberReport) -> bool {
     match &report.postgres {
         PostgresStatus::Standby(standby) => standby
@@ -263,11 +266,12 @@ pub fn is_streaming(report: &MemberReport) -> bool {
     }
 }
 
-/// The member clients write to now: granted, activated, and heard lately as a primary.
-pub fn open_primary<'a, 'b>(board: &Board, members: &'b [Facts<'a>]) -> Option<&'b Facts<'a>> {
-    let reign = board.state.granted().filter(|reign| reign.is_activated)?;
+/// Returns the member that accepts writes: its epoch is granted and activated, and a fresh report
+/// shows it as a primary.
+pub fn open_primary<'a, 'b>(local_status: &Board, members: &'b [Facts<'a>]) -> Option<&'b Facts<'a>> {
+    let epoch_state = local_status.state.granted().filter(|epoch_state| epoch_state.is_activated)?;
     members.iter().find(|facts| {
-        *facts.name == reign.holder
+        *facts.name == epoch_state.holder
             && facts.is_fresh
             && matches!(
                 facts.report.map(|r| &r.postgres),
@@ -276,36 +280,36 @@ pub fn open_primary<'a, 'b>(board: &Board, members: &'b [Facts<'a>]) -> Option<&
     })
 }
 
-/// How the Raft group stands.
+/// Counts of the Raft voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Voters {
-    /// Heard lately.
+    /// Voters with a fresh report.
     pub up: usize,
-    /// All.
+    /// All voters.
     pub total: usize,
-    /// Without them the others.
+    /// Voters without a fresh report, excluding this member.
     pub others_down: usize,
 }
 
 /// Counts the voters.
-pub fn voters(board: &Board, members: &[Facts<'_>]) -> Voters {
-    let total = board.raft.voters.len();
+pub fn voters(local_status: &Board, members: &[Facts<'_>]) -> Voters {
+    let total = local_status.raft.voters.len();
     let is_up = |node| {
         members
             .iter()
             .any(|facts| facts.member.node == node && facts.is_fresh)
     };
-    let up = board
+    let up = local_status
         .raft
         .voters
         .iter()
         .filter(|node| is_up(**node))
         .count();
-    let others_down = board
+    let others_down = local_status
         .raft
         .voters
         .iter()
-        .filter(|node| board.raft.me != Some(**node) && !is_up(**node))
+        .filter(|node| local_status.raft.me != Some(**node) && !is_up(**node))
         .count();
     Voters {
         up,
@@ -315,68 +319,68 @@ pub fn voters(board: &Board, members: &[Facts<'_>]) -> Voters {
 }
 
 impl Voters {
-    /// How much may still fail, as a sentence.
+    /// Describes how many more voter failures the cluster tolerates.
     pub fn tolerance(&self) -> String {
         let majority = self.total / 2 + 1;
         if self.total == 0 {
-            return "the group has not formed yet".to_owned();
+            return "the cluster has not formed yet".to_owned();
         }
         if self.up < majority {
             let missing = majority - self.up;
             return format!(
-                "no quorum: {missing} more of {} voters must come back",
+                "no quorum: {missing} more of the {} voters must be reachable",
                 self.total
             );
         }
         match self.up - majority {
-            0 if self.total == 1 => "there is one voter: if it is lost, writes stop".to_owned(),
-            0 => "one more voter lost and writes stop".to_owned(),
-            1 => "one more voter may be lost".to_owned(),
-            spare => format!("{spare} more voters may be lost"),
+            0 if self.total == 1 => "there is only one voter; writes stop if it fails".to_owned(),
+            0 => "writes stop if one more voter fails".to_owned(),
+            1 => "tolerates the failure of one more voter".to_owned(),
+            spare => format!("tolerates the failure of {spare} more voters"),
         }
     }
 
-    /// Whether this member's daemon may restart without taking the quorum away.
+    /// Checks whether this member's daemon can restart without risking the Raft quorum.
     ///
     /// # Errors
-    /// The sentence that says why not.
+    /// Another voter is down.
     pub fn may_restart(&self) -> Result<String, String> {
         if self.others_down > 0 {
             return Err(format!(
-                "{} other of {} voters is down: with this one away too, writes could stop",
+                "{} of {} voters already down; stopping this one too could stop writes",
                 self.others_down, self.total
             ));
         }
         Ok(match self.total {
-            0 => "the group has not formed yet".to_owned(),
-            1 => "the only voter: nothing can be decided until it is back".to_owned(),
+            0 => "the cluster has not formed yet".to_owned(),
+            1 => "this is the only voter; the cluster state cannot change until it is back".to_owned(),
             _ => "all other voters are up".to_owned(),
         })
     }
 }
 
-/// `host:port` taken apart; brackets of an IPv6 address are dropped.
+/// Splits `host:port`, removing the brackets of an IPv6 address.
 pub fn host_and_port(address: &str) -> Option<(String, u16)> {
     let address: Address = address.parse().ok()?;
     Some((address.host().to_owned(), address.port()))
 }
 
-/// What a connection string should lead to.
+/// The kind of server that a connection string selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DsnRole {
-    /// All members; libpq finds the primary by itself.
+    /// Lists all members and lets libpq find the primary.
     Any,
-    /// The primary only.
+    /// Lists only the primary.
     Primary,
-    /// All members; libpq finds a standby by itself.
+    /// Lists all members and lets libpq find a standby.
     Replica,
 }
 
-/// A libpq connection string without user and password; none while there is nothing to connect to.
-pub fn dsn(board: &Board, now: Moment, role: DsnRole) -> Option<String> {
-    let all = members(board, now);
-    let primary = open_primary(board, &all).map(|facts| facts.name);
-    let mut places: Vec<(&MemberName, String, u16)> = all
+/// Builds a libpq connection string without credentials, or `None` if no server matches.
+pub fn dsn(local_status: &Board, now: Moment, role: DsnRole) -> Option<String> {
+    let all = members(local_status, now);
+    let primary = open_primary(local_status, &all).map(|facts| facts.name);
+    let mut endpoints: Vec<(&MemberName, String, u16)> = all
         .iter()
         .filter(|facts| role != DsnRole::Primary || Some(facts.name) == primary)
         .filter_map(|facts| {
@@ -384,9 +388,9 @@ pub fn dsn(board: &Board, now: Moment, role: DsnRole) -> Option<String> {
             Some((facts.name, host, port))
         })
         .collect();
-    places.sort_by_key(|(name, _, _)| (Some(*name) != primary, *name));
-    let hosts: Vec<&str> = places.iter().map(|(_, host, _)| host.as_str()).collect();
-    let ports: Vec<String> = places.iter().map(|(_, _, port)| port.to_string()).collect();
+    endpoints.sort_by_key(|(name, _, _)| (Some(*name) != primary, *name));
+    let hosts: Vec<&str> = endpoints.iter().map(|(_, host, _)| host.as_str()).collect();
+    let ports: Vec<String> = endpoints.iter().map(|(_, _, port)| port.to_string()).collect();
     let attributes = match role {
         DsnRole::Any => " target_session_attrs=read-write",
         DsnRole::Primary => "",

@@ -1,5 +1,6 @@
-//! Patroni's write endpoints: the same bodies, codes and sentences where Patroni has them. They
-//! record a request and wait a bounded time for its end. Nothing is decided here.
+//! Patroni's write endpoints, with its request bodies, status codes and messages.
+//!
+//! Each handler records a request in the cluster state and waits a bounded time for its outcome.
 
 use std::time::Duration;
 
@@ -12,15 +13,15 @@ use super::asks::{Asks, Ending, new_request_id};
 use super::{planned, topology};
 use crate::board::{Board, Foresight, ProposeError};
 
-/// How long a switchover or failover is waited for. Source: Patroni, 2 × max(10, loop_wait).
+/// How long to wait for a switchover or failover. Patroni waits 2 × max(10, `loop_wait`) seconds.
 const MOVE_LIMIT: Duration = Duration::from_secs(20);
-/// How long a restart is waited for.
+/// How long to wait for a restart by default.
 const RESTART_LIMIT: Duration = Duration::from_secs(60);
 
-/// Code and text of an answer.
+/// The status code and body of a response.
 pub type Answer = (StatusCode, String);
 
-/// An endpoint that changes something.
+/// A write endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Endpoint {
     /// `POST /switchover`
@@ -36,7 +37,7 @@ pub enum Endpoint {
 }
 
 impl Endpoint {
-    /// The endpoint of the first path segment.
+    /// Returns the endpoint for the first path segment.
     pub fn of(segment: &str) -> Option<Endpoint> {
         Some(match segment {
             "switchover" => Endpoint::Switchover,
@@ -53,25 +54,25 @@ impl Endpoint {
     }
 }
 
-/// Carries out one write.
+/// Handles one write request.
 pub async fn answer(
     endpoint: Endpoint,
     body: &[u8],
-    asks: &Asks,
+    cluster: &Asks,
     foresight: &dyn Foresight,
 ) -> Answer {
     let body = match parse(endpoint, body) {
         Ok(body) => body,
-        Err(refused) => return refused,
+        Err(reply) => return reply,
     };
-    let answered = match endpoint {
-        Endpoint::Switchover => switchover(&body, asks, foresight).await,
-        Endpoint::Failover => failover(&body, asks, foresight).await,
-        Endpoint::Restart => restart(&body, asks).await,
-        Endpoint::Reload => reload(asks).await,
-        Endpoint::Reinitialize => reinitialize(&body, asks).await,
+    let result = match endpoint {
+        Endpoint::Switchover => switchover(&body, cluster, foresight).await,
+        Endpoint::Failover => failover(&body, cluster, foresight).await,
+        Endpoint::Restart => restart(&body, cluster).await,
+        Endpoint::Reload => reload(cluster).await,
+        Endpoint::Reinitialize => reinitialize(&body, cluster).await,
     };
-    answered.unwrap_or_else(|refused| refused)
+    result.unwrap_or_else(|reply| reply)
 }
 
 fn parse(endpoint: Endpoint, body: &[u8]) -> Result<Map<String, Value>, Answer> {
@@ -81,7 +82,7 @@ fn parse(endpoint: Endpoint, body: &[u8]) -> Result<Map<String, Value>, Answer> 
     serde_json::from_slice::<Map<String, Value>>(body).map_err(|_| {
         refused(
             StatusCode::BAD_REQUEST,
-            "invalid JSON: an object is expected",
+            "invalid JSON: expected an object",
         )
     })
 }
@@ -96,7 +97,7 @@ fn text<'a>(body: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
         .filter(|text| !text.is_empty())
 }
 
-/// A switch, as JSON or in the words that Patroni takes.
+/// Reads a boolean, given as JSON or in one of the spellings that Patroni accepts.
 pub(super) fn is_true(body: &Map<String, Value>, key: &str) -> bool {
     match body.get(key) {
         Some(Value::Bool(value)) => *value,
@@ -111,7 +112,7 @@ pub(super) fn is_true(body: &Map<String, Value>, key: &str) -> bool {
     }
 }
 
-/// When it is to be done; an empty one is none.
+/// Returns `scheduled_at` unless it is null or empty.
 fn scheduled_at(body: &Map<String, Value>) -> Option<&Value> {
     let at = body.get("scheduled_at");
     at.filter(|at| !at.is_null() && at.as_str() != Some(""))
@@ -123,18 +124,18 @@ fn candidate_in(body: &Map<String, Value>) -> Option<&str> {
 
 async fn switchover(
     body: &Map<String, Value>,
-    asks: &Asks,
+    cluster: &Asks,
     foresight: &dyn Foresight,
 ) -> Result<Answer, Answer> {
     let bad = |text| refused(StatusCode::BAD_REQUEST, text);
-    let board = asks.board();
+    let local_status = cluster.board();
     let leader = text(body, "leader")
         .ok_or_else(|| bad("Switchover could be performed only from a specific leader"))?;
     let candidate = candidate_in(body);
     if let Some(at) = scheduled_at(body) {
-        return planned::http::switchover(asks, at, leader, candidate).await;
+        return planned::http::switchover(cluster, at, leader, candidate).await;
     }
-    if candidate.is_none() && board.state.pause.is_some() {
+    if candidate.is_none() && local_status.state.pause.is_some() {
         return Err(bad(
             "Switchover is possible only to a specific candidate in a paused state",
         ));
@@ -142,71 +143,71 @@ async fn switchover(
     if candidate == Some(leader) {
         return Err(bad("Switchover target and source are the same"));
     }
-    let holder = board.state.granted().map(|reign| reign.holder.clone());
+    let holder = local_status.state.granted().map(|epoch_state| epoch_state.holder.clone());
     if holder.as_ref().map(MemberName::as_str) != Some(leader) {
         return Err(refused(
             StatusCode::PRECONDITION_FAILED,
             "leader name does not match",
         ));
     }
-    let to = candidate.map(|name| existing(&board, name)).transpose()?;
-    check_candidates("switchover", &board, foresight, to.as_ref())?;
-    let ending = ask(asks, RequestKind::Switchover { to: to.clone() }, MOVE_LIMIT).await?;
-    moved("Switchover", "switched over", asks, to, ending)
+    let to = candidate.map(|name| existing(&local_status, name)).transpose()?;
+    check_candidates("switchover", &local_status, foresight, to.as_ref())?;
+    let outcome = ask(cluster, RequestKind::Switchover { to: to.clone() }, MOVE_LIMIT).await?;
+    moved("Switchover", "switched over", cluster, to, outcome)
 }
 
 async fn failover(
     body: &Map<String, Value>,
-    asks: &Asks,
+    cluster: &Asks,
     foresight: &dyn Foresight,
 ) -> Result<Answer, Answer> {
     let bad = |text| refused(StatusCode::BAD_REQUEST, text);
-    let board = asks.board();
+    let local_status = cluster.board();
     let candidate = candidate_in(body)
         .ok_or_else(|| bad("Failover could be performed only to a specific candidate"))?;
     if scheduled_at(body).is_some() {
         return Err(bad("Failover can't be scheduled"));
     }
     if text(body, "leader").is_some() {
-        return switchover(body, asks, foresight).await;
+        return switchover(body, cluster, foresight).await;
     }
-    let to = existing(&board, candidate)?;
-    let is_heard = topology::members(&board, board.merged_at)
+    let to = existing(&local_status, candidate)?;
+    let is_reachable = topology::members(&local_status, local_status.merged_at)
         .iter()
         .any(|facts| *facts.name == to && facts.is_fresh);
-    if !is_heard {
+    if !is_reachable {
         return Err(refused(
             StatusCode::PRECONDITION_FAILED,
             "failover is not possible: no good candidates have been found",
         ));
     }
-    let ending = ask(asks, RequestKind::Failover { to: to.clone() }, MOVE_LIMIT).await?;
-    moved("Failover", "failed over", asks, Some(to), ending)
+    let outcome = ask(cluster, RequestKind::Failover { to: to.clone() }, MOVE_LIMIT).await?;
+    moved("Failover", "failed over", cluster, Some(to), outcome)
 }
 
-fn existing(board: &Board, name: &str) -> Result<MemberName, Answer> {
+fn existing(local_status: &Board, name: &str) -> Result<MemberName, Answer> {
     name.parse::<MemberName>()
         .ok()
-        .filter(|name| board.state.members.contains_key(name))
+        .filter(|name| local_status.state.members.contains_key(name))
         .ok_or_else(|| refused(StatusCode::PRECONDITION_FAILED, "candidate does not exists"))
 }
 
 fn check_candidates(
     verb: &str,
-    board: &Board,
+    local_status: &Board,
     foresight: &dyn Foresight,
     to: Option<&MemberName>,
 ) -> Result<(), Answer> {
-    let fail = |why| {
+    let fail = |reason| {
         Err((
             StatusCode::PRECONDITION_FAILED,
-            format!("{verb} is not possible: {why}"),
+            format!("{verb} is not possible: {reason}"),
         ))
     };
-    if board.state.databases().count() < 2 {
+    if local_status.state.databases().count() < 2 {
         return fail("cluster does not have members except leader");
     }
-    let good = foresight.candidates(board).into_iter().any(|candidate| {
+    let good = foresight.candidates(local_status).into_iter().any(|candidate| {
         candidate.reasons.is_empty() && to.is_none_or(|to| *to == candidate.member)
     });
     if good {
@@ -217,114 +218,114 @@ fn check_candidates(
 }
 
 fn moved(
-    noun: &str,
+    operation: &str,
     verb: &str,
-    asks: &Asks,
+    cluster: &Asks,
     to: Option<MemberName>,
-    ending: Ending,
+    outcome: Ending,
 ) -> Result<Answer, Answer> {
-    match ending {
+    match outcome {
         Ending::Done(text) => {
-            let now = asks.holder();
-            let sentence = match (now, to) {
-                (Some(now), Some(to)) if now != to => {
-                    format!("{} \"{now}\" instead of \"{to}\"", capital(verb))
+            let primary = cluster.holder();
+            let message = match (primary, to) {
+                (Some(primary), Some(to)) if primary != to => {
+                    format!("{} \"{primary}\" instead of \"{to}\"", capital(verb))
                 }
-                (Some(now), Some(_) | None) => format!("Successfully {verb} to \"{now}\""),
+                (Some(primary), Some(_) | None) => format!("Successfully {verb} to \"{primary}\""),
                 (None, _) => text,
             };
-            Ok((StatusCode::OK, sentence))
+            Ok((StatusCode::OK, message))
         }
-        Ending::Failed(why) => Err((
+        Ending::Failed(reason) => Err((
             StatusCode::SERVICE_UNAVAILABLE,
-            format!("{noun} failed: {why}"),
+            format!("{operation} failed: {reason}"),
         )),
-        Ending::Unknown => Err(unknown(noun, MOVE_LIMIT)),
+        Ending::Unknown => Err(unknown(operation, MOVE_LIMIT)),
     }
 }
 
-/// `Switched over to`, `Failed over to`.
+/// Turns `switched over` into `Switched over to`, and likewise for `failed over`.
 fn capital(verb: &str) -> String {
     let (first, rest) = verb.split_at(1);
     format!("{}{rest} to", first.to_ascii_uppercase())
 }
 
-pub(super) fn unknown(noun: &str, limit: Duration) -> Answer {
+pub(super) fn unknown(operation: &str, limit: Duration) -> Answer {
     let seconds = limit.as_secs();
     let text = format!(
-        "{noun} status unknown after {seconds} seconds; operation may still be in progress"
+        "{operation} status unknown after {seconds} seconds; operation may still be in progress"
     );
     (StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
-async fn restart(body: &Map<String, Value>, asks: &Asks) -> Result<Answer, Answer> {
-    let board = asks.board();
+async fn restart(body: &Map<String, Value>, cluster: &Asks) -> Result<Answer, Answer> {
+    let local_status = cluster.board();
     let mut problems = planned::http::Problems::default();
     let (conditions, limit) = planned::http::conditions(body, &mut problems);
     if let Some(at) = body.get("schedule") {
-        return planned::http::restart(asks, at, conditions, problems).await;
+        return planned::http::restart(cluster, at, conditions, problems).await;
     }
     problems.check()?;
-    if !planned::http::are_met(&board, &conditions) {
+    if !planned::http::are_met(&local_status, &conditions) {
         return Err(refused(
             StatusCode::SERVICE_UNAVAILABLE,
             "restart conditions are not satisfied",
         ));
     }
     let limit = limit.unwrap_or(RESTART_LIMIT);
-    if matches!(board.own.postgres, PostgresStatus::Starting { .. }) {
+    if matches!(local_status.own.postgres, PostgresStatus::Starting { .. }) {
         return Err(refused(
             StatusCode::SERVICE_UNAVAILABLE,
             "postgres is still starting",
         ));
     }
     match ask(
-        asks,
+        cluster,
         RequestKind::Restart {
-            member: board.me.clone(),
+            member: local_status.me.clone(),
         },
         limit,
     )
     .await?
     {
         Ending::Done(_) => Ok(refused(StatusCode::OK, "restarted successfully")),
-        Ending::Failed(why) => Err((
+        Ending::Failed(reason) => Err((
             StatusCode::SERVICE_UNAVAILABLE,
-            format!("restart failed: {why}"),
+            format!("restart failed: {reason}"),
         )),
         Ending::Unknown => Err(unknown("Restart", limit)),
     }
 }
 
-async fn reload(asks: &Asks) -> Result<Answer, Answer> {
+async fn reload(cluster: &Asks) -> Result<Answer, Answer> {
     record(
-        asks,
+        cluster,
         RequestKind::Reload {
-            member: asks.board().me.clone(),
+            member: cluster.board().me.clone(),
         },
     )
     .await?;
     Ok(refused(StatusCode::ACCEPTED, "reload scheduled"))
 }
 
-async fn reinitialize(body: &Map<String, Value>, asks: &Asks) -> Result<Answer, Answer> {
+async fn reinitialize(body: &Map<String, Value>, cluster: &Asks) -> Result<Answer, Answer> {
     let force = is_true(body, "force");
-    let board = asks.board();
+    let local_status = cluster.board();
     let fail = |text| Err(refused(StatusCode::SERVICE_UNAVAILABLE, text));
-    match board.state.granted() {
+    match local_status.state.granted() {
         None => return fail("Cluster has no leader, can not reinitialize"),
-        Some(reign) if reign.holder == board.me => {
+        Some(epoch_state) if epoch_state.holder == local_status.me => {
             return fail("I am the leader, can not reinitialize");
         }
         Some(_) => {}
     }
-    if let Some(busy) = board.own.busy.as_ref().filter(|_| !force) {
+    if let Some(busy) = local_status.own.busy.as_ref().filter(|_| !force) {
         return fail(&format!("{} already in progress", busy.with));
     }
     record(
-        asks,
+        cluster,
         RequestKind::Reinit {
-            member: board.me.clone(),
+            member: local_status.me.clone(),
             from_backup: false,
             from_primary: is_true(body, "from_leader"),
             force,
@@ -334,12 +335,12 @@ async fn reinitialize(body: &Map<String, Value>, asks: &Asks) -> Result<Answer, 
     Ok(refused(StatusCode::OK, "reinitialize started"))
 }
 
-async fn ask(asks: &Asks, kind: RequestKind, limit: Duration) -> Result<Ending, Answer> {
-    let id = record(asks, kind).await?;
-    Ok(asks.ended(&id, limit).await)
+async fn ask(cluster: &Asks, kind: RequestKind, limit: Duration) -> Result<Ending, Answer> {
+    let id = record(cluster, kind).await?;
+    Ok(cluster.ended(&id, limit).await)
 }
 
-async fn record(asks: &Asks, kind: RequestKind) -> Result<cluster_core::model::RequestId, Answer> {
+async fn record(cluster: &Asks, kind: RequestKind) -> Result<cluster_core::model::RequestId, Answer> {
     let id = new_request_id();
     let verb = kind.verb();
     let command = Command::Ask {
@@ -347,11 +348,11 @@ async fn record(asks: &Asks, kind: RequestKind) -> Result<cluster_core::model::R
         kind,
         by: "HTTP API".to_owned(),
     };
-    match asks.propose(command).await {
+    match cluster.propose(command).await {
         Ok(()) => Ok(id),
-        Err(ProposeError::Rejected(why)) => Err((
+        Err(ProposeError::Rejected(reason)) => Err((
             StatusCode::PRECONDITION_FAILED,
-            format!("{verb} is not possible: {why}"),
+            format!("{verb} is not possible: {reason}"),
         )),
         Err(error @ ProposeError::NoLeader(_)) => {
             Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string()))

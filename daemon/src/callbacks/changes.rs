@@ -1,77 +1,78 @@
-//! From what the member's loop has seen to what the programs are told. Pure.
+//! Derives callback invocations from the member loop's observations of PostgreSQL.
 //!
-//! The surprise: a look that proves nothing (PostgreSQL does not answer, a primary without a lease) changes
-//! nothing. Whoever was told "primary" goes on until the server is seen stopped or following.
+//! An inconclusive observation (PostgreSQL does not respond, or a primary has no lease) triggers
+//! nothing: the last reported role stands until the server is seen stopped or in recovery.
 
 use cluster_core::model::{Epoch, TimelineId};
 
 use super::{Call, Kind, Role};
 
-/// One look at this member.
+/// One observation of this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sight {
-    /// Its PostgreSQL.
+    /// The observed state of PostgreSQL.
     pub server: Server,
-    /// It is being restarted on purpose right now.
+    /// Whether a planned restart is in progress.
     pub is_restarting: bool,
-    /// The newest epoch known here.
+    /// The latest epoch known to this member.
     pub epoch: Epoch,
-    /// PostgreSQL's timeline, when it is known.
+    /// PostgreSQL's timeline, if known.
     pub timeline: Option<TimelineId>,
 }
 
-/// What one look proves of a server.
+/// The state of PostgreSQL, as far as one observation establishes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
-    /// Nothing.
+    /// The observation is inconclusive.
     Unclear,
-    /// It does not run.
+    /// PostgreSQL is not running.
     Down,
-    /// It answers, in recovery.
+    /// PostgreSQL responds and is in recovery.
     Standby {
-        /// When its postmaster started, Unix milliseconds.
+        /// The postmaster start time, in Unix milliseconds.
         started_unix_ms: u64,
     },
-    /// It answers, out of recovery, with a lease of the newest epoch.
+    /// PostgreSQL responds, is not in recovery, and has a lease for the latest epoch.
     Primary {
-        /// When its postmaster started, Unix milliseconds.
+        /// The postmaster start time, in Unix milliseconds.
         started_unix_ms: u64,
-        /// Clients are let in.
+        /// Whether clients are admitted.
         is_open: bool,
     },
 }
 
-/// What was told last.
+/// Tracks the last state that was reported to the callbacks.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// The running server as last seen: its start and role.
+    /// The start time and role of the running server, as last observed.
     running: Option<(u64, Role)>,
-    /// It was told that it is the primary, and not yet that it is a standby.
+    /// Whether the last running role was primary.
     was_primary: bool,
-    /// The newest epoch whose activation was seen.
+    /// The latest epoch whose activation was observed.
     activated: Option<Epoch>,
     epoch: Epoch,
     timeline: Option<TimelineId>,
 }
 
 impl Changes {
-    /// What to tell after this look, in order.
-    pub(super) fn look(&mut self, sight: &Sight) -> Vec<Call> {
-        self.epoch = sight.epoch;
-        self.timeline = sight.timeline.or(self.timeline);
-        match sight.server {
+    /// Returns the callbacks that this observation triggers, in order.
+    pub(super) fn look(&mut self, observed: &Sight) -> Vec<Call> {
+        self.epoch = observed.epoch;
+        self.timeline = observed.timeline.or(self.timeline);
+        match observed.server {
             Server::Unclear => Vec::new(),
-            Server::Down => self.down(sight.is_restarting),
+            Server::Down => self.down(observed.is_restarting),
             Server::Standby { started_unix_ms } => self.up(started_unix_ms, Role::Replica),
             Server::Primary {
                 started_unix_ms,
                 is_open,
             } => {
-                // Opened before this process looked: that was told by the one before.
+                // If the primary was already open at the first observation, the previous daemon
+                // process has run `post_activate`.
                 let is_first = self.running.is_none() && !self.was_primary;
                 let mut calls = self.up(started_unix_ms, Role::Primary);
-                if is_open && self.activated < Some(sight.epoch) {
-                    self.activated = Some(sight.epoch);
+                if is_open && self.activated < Some(observed.epoch) {
+                    self.activated = Some(observed.epoch);
                     if !is_first {
                         calls.push(self.call(Kind::PostActivate, Role::Primary));
                     }
@@ -81,7 +82,7 @@ impl Changes {
         }
     }
 
-    /// What happens now to the server that was seen last; none when none runs.
+    /// Builds a call for the last observed server, or `None` if it is not running.
     pub(super) fn now(&self, kind: Kind) -> Option<Call> {
         self.running.map(|(_, role)| self.call(kind, role))
     }
@@ -104,7 +105,8 @@ impl Changes {
         let before = self.running.replace((started_unix_ms, role));
         let was_primary = std::mem::replace(&mut self.was_primary, role == Role::Primary);
         let kind = match before {
-            // As Patroni: a former primary that comes back is a change of role and no start.
+            // As in Patroni, a former primary that returns as a standby triggers `on_role_change`,
+            // not `on_start`.
             None if was_primary && role == Role::Replica => Kind::OnRoleChange,
             None => Kind::OnStart,
             Some((_, old)) if old != role => Kind::OnRoleChange,
@@ -148,70 +150,70 @@ mod tests {
         })
     }
 
-    fn told(changes: &mut Changes, sight: &Sight) -> Vec<String> {
-        let calls = changes.look(sight);
-        let words = calls
+    fn told(tracker: &mut Changes, observed: &Sight) -> Vec<String> {
+        let calls = tracker.look(observed);
+        let lines = calls
             .iter()
-            .map(|it| format!("{} {}", it.kind.word(), it.role.word()));
-        words.collect()
+            .map(|call| format!("{} {}", call.kind.word(), call.role.word()));
+        lines.collect()
     }
 
     #[test]
     fn a_life_is_told_in_patronis_words_and_each_step_once() {
-        let mut changes = Changes::default();
-        let mut look = |sight: Sight| {
-            let words = told(&mut changes, &sight);
-            assert!(told(&mut changes, &sight).is_empty(), "told twice");
-            words
+        let mut tracker = Changes::default();
+        let mut observe_twice = |observed: Sight| {
+            let lines = told(&mut tracker, &observed);
+            assert!(told(&mut tracker, &observed).is_empty(), "reported twice");
+            lines
         };
-        assert_eq!(look(standby(1)), ["on_start replica"]);
-        assert_eq!(look(primary(1, false)), ["on_role_change primary"]);
-        assert_eq!(look(primary(1, true)), ["post_activate primary"]);
-        let stopped = look(sight(Server::Down));
+        assert_eq!(observe_twice(standby(1)), ["on_start replica"]);
+        assert_eq!(observe_twice(primary(1, false)), ["on_role_change primary"]);
+        assert_eq!(observe_twice(primary(1, true)), ["post_activate primary"]);
+        let stopped = observe_twice(sight(Server::Down));
         assert_eq!(stopped, ["on_stop primary", "on_role_change demoted"]);
-        assert_eq!(look(standby(2)), ["on_role_change replica"]);
-        assert_eq!(look(sight(Server::Down)), ["on_stop replica"]);
-        assert_eq!(look(standby(3)), ["on_start replica"]);
+        assert_eq!(observe_twice(standby(2)), ["on_role_change replica"]);
+        assert_eq!(observe_twice(sight(Server::Down)), ["on_stop replica"]);
+        assert_eq!(observe_twice(standby(3)), ["on_start replica"]);
     }
 
     #[test]
     fn a_gate_that_closes_and_opens_in_the_same_epoch_is_no_activation() {
-        let mut changes = Changes::default();
-        changes.look(&standby(1));
-        changes.look(&primary(1, true));
-        assert!(changes.look(&primary(1, false)).is_empty());
-        assert!(changes.look(&primary(1, true)).is_empty());
+        let mut tracker = Changes::default();
+        tracker.look(&standby(1));
+        tracker.look(&primary(1, true));
+        assert!(tracker.look(&primary(1, false)).is_empty());
+        assert!(tracker.look(&primary(1, true)).is_empty());
     }
 
     #[test]
     fn a_restart_is_told_as_one_and_one_that_fails_as_a_stop() {
-        let mut changes = Changes::default();
-        changes.look(&standby(1));
+        let mut tracker = Changes::default();
+        tracker.look(&standby(1));
         let down = Sight {
             is_restarting: true,
             ..sight(Server::Down)
         };
-        assert!(changes.look(&down).is_empty());
-        assert_eq!(told(&mut changes, &standby(2)), ["on_restart replica"]);
-        assert!(changes.look(&down).is_empty());
+        assert!(tracker.look(&down).is_empty());
+        assert_eq!(told(&mut tracker, &standby(2)), ["on_restart replica"]);
+        assert!(tracker.look(&down).is_empty());
         let failed = sight(Server::Down);
-        assert_eq!(told(&mut changes, &failed), ["on_stop replica"]);
+        assert_eq!(told(&mut tracker, &failed), ["on_stop replica"]);
     }
 
     #[test]
     fn what_proves_nothing_changes_nothing() {
-        let mut changes = Changes::default();
-        changes.look(&primary(1, true));
-        assert!(changes.look(&sight(Server::Unclear)).is_empty());
-        assert!(changes.look(&primary(1, true)).is_empty());
-        let reload = changes.now(Kind::OnReload).expect("it runs");
+        let mut tracker = Changes::default();
+        tracker.look(&primary(1, true));
+        assert!(tracker.look(&sight(Server::Unclear)).is_empty());
+        assert!(tracker.look(&primary(1, true)).is_empty());
+        let reload = tracker.now(Kind::OnReload).expect("the server is running");
         assert_eq!((reload.role, reload.epoch), (Role::Primary, Epoch(4)));
     }
 
     #[test]
     fn a_daemon_that_starts_beside_an_open_primary_tells_a_start_and_no_activation() {
-        let mut changes = Changes::default();
-        let first = told(&mut changes, &primary(1, true));
+        let mut tracker = Changes::default();
+        let first = told(&mut tracker, &primary(1, true));
         assert_eq!(first, ["on_start primary"]);
         assert!(Changes::default().now(Kind::OnReload).is_none());
     }

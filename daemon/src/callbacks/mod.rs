@@ -1,11 +1,13 @@
-//! Programs of the operator that are told what has happened to this member's PostgreSQL.
+//! Runs operator-defined commands when the state of this member's PostgreSQL changes.
 //!
-//! They are named in the member's own config file and nowhere else, and run as the daemon does: as
-//! PostgreSQL's user. What they do decides nothing: `changes` reads from what the member's loop has seen what
-//! they are told, and each kind has a thread of its own (`worker`) that runs one at a time, so that a
-//! program, or the disk it lies on, can hang without holding up the loop, the lease or another kind.
-//! Two are waited for, no longer than their limits: [`Callbacks::before_stop`] by planned stops, and
-//! [`Callbacks::pre_promote`] by promotions, which it alone may refuse.
+//! Callbacks can be configured only in the member's own configuration file, and run as the
+//! PostgreSQL user, like the daemon. `transitions` derives the calls from the member loop's
+//! observations. Each kind of callback has its own thread (`worker`) that runs one command at a
+//! time, so a hung command or disk cannot block the loop, the lease or other callbacks.
+//!
+//! Only two callbacks are waited for, up to their time limits: [`Callbacks::before_stop`] before a
+//! planned stop, and [`Callbacks::pre_promote`] before a promotion. Only the latter affects a
+//! decision: it can veto the promotion.
 
 mod changes;
 mod worker;
@@ -24,29 +26,29 @@ pub use changes::{Server, Sight};
 use changes::Changes;
 use worker::{Slot, Worker};
 
-/// What a member's programs may be told.
+/// The event that triggers a callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// PostgreSQL runs here now.
+    /// PostgreSQL has started.
     OnStart,
-    /// It does not any more.
+    /// PostgreSQL has stopped.
     OnStop,
-    /// It was stopped and started again on purpose, in the same role.
+    /// PostgreSQL was restarted in the same role.
     OnRestart,
-    /// It became a primary, ceased to be one, or is a standby again.
+    /// PostgreSQL was promoted, was demoted, or has rejoined as a standby.
     OnRoleChange,
-    /// Its configuration was read again because somebody asked for it.
+    /// The configuration was reloaded on request.
     OnReload,
-    /// The new primary lets clients in.
+    /// The new primary has started accepting clients.
     PostActivate,
-    /// It is about to be stopped on purpose, and waits for this.
+    /// A planned stop is about to begin and waits for the callback.
     BeforeStop,
-    /// It is about to be promoted in the place of another member, which this may refuse.
+    /// This member is about to replace another primary. The callback can veto the promotion.
     PrePromote,
 }
 
 impl Kind {
-    /// Every one.
+    /// All kinds.
     pub const ALL: [Kind; 8] = [
         Kind::OnStart,
         Kind::OnStop,
@@ -58,7 +60,7 @@ impl Kind {
         Kind::PrePromote,
     ];
 
-    /// As the config file, the program's argument and the metrics have it.
+    /// Returns the name used in the configuration file, the command's arguments and the metrics.
     pub fn word(self) -> &'static str {
         match self {
             Kind::OnStart => "on_start",
@@ -73,19 +75,19 @@ impl Kind {
     }
 }
 
-/// The role a program is told, in Patroni's words.
+/// The role passed to a callback, using Patroni's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It is, or was, the primary.
+    /// The server is the primary, or was when it stopped.
     Primary,
-    /// It is, or was, a standby.
+    /// The server is a standby, or was when it stopped.
     Replica,
-    /// It was the primary and is nothing now.
+    /// The server was the primary and has not rejoined yet.
     Demoted,
 }
 
 impl Role {
-    /// Patroni's word.
+    /// Returns Patroni's name for the role.
     pub fn word(self) -> &'static str {
         match self {
             Role::Primary => "primary",
@@ -95,72 +97,73 @@ impl Role {
     }
 }
 
-/// One thing to tell a program.
+/// One invocation of a callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// What has happened.
+    /// The triggering event.
     pub kind: Kind,
-    /// The role.
+    /// The server's role.
     pub role: Role,
-    /// The newest epoch known here.
+    /// The latest epoch known to this member.
     pub epoch: Epoch,
-    /// PostgreSQL's timeline, when it is known.
+    /// PostgreSQL's timeline, if known.
     pub timeline: Option<TimelineId>,
 }
 
-/// What to run.
+/// A callback command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// Its absolute path, and the arguments that come before ours.
+    /// The absolute path of the executable, and the arguments that precede those added by clusterd.
     pub command: Vec<String>,
-    /// After this it is killed with its whole process group.
+    /// After this time the command's process group is killed.
     pub time_limit: Duration,
 }
 
-/// How the callbacks of one kind have gone.
+/// Statistics for one kind of callback.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// Which.
+    /// The kind of callback.
     pub kind: Kind,
-    /// Ended with 0.
+    /// Runs that exited with status 0.
     pub done: u64,
-    /// Ended otherwise, or could not be started.
+    /// Runs that failed, could not be started or were cancelled.
     pub failed: u64,
-    /// Killed at the limit.
+    /// Runs that were killed at the time limit.
     pub timed_out: u64,
-    /// Never run, because a newer one took its place in the queue.
+    /// Calls that never ran because a newer one replaced them in the queue.
     pub replaced: u64,
-    /// One runs now.
+    /// Whether the command is running now.
     pub is_running: bool,
-    /// The newest one that is over.
+    /// The latest finished run.
     pub last: Option<Last>,
 }
 
-/// How one went.
+/// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Last {
-    /// Whether it ended with 0.
+    /// Whether the command exited with status 0.
     pub is_done: bool,
-    /// How it went, in words.
+    /// A description of the result.
     pub text: String,
-    /// When it ended.
+    /// When the run ended.
     pub at: Moment,
-    /// How long it took.
+    /// How long the run took.
     pub took: Duration,
 }
 
-/// What every program is told, and the clock.
+/// Context shared by all callbacks.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// The cluster's name: Patroni's scope.
+    /// The cluster name (Patroni's scope).
     pub cluster: ClusterName,
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// This host's clock.
+    /// The monotonic clock.
     pub clock: fn() -> Moment,
 }
 
-/// The way to the programs; cheap to clone. The default has none, and does nothing.
+/// A handle for triggering callbacks; cheap to clone. The default has none configured and does
+/// nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Callbacks {
     shared: Option<Arc<Shared>>,
@@ -172,18 +175,18 @@ struct Shared {
     slots: BTreeMap<Kind, Arc<Slot>>,
 }
 
-/// A panic elsewhere leaves nothing half-done in what these locks protect.
+/// Ignores poisoning: a panic cannot leave the protected data inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Callbacks {
-    /// Starts a thread for each program.
+    /// Starts a worker thread for each configured callback.
     ///
     /// # Errors
-    /// No thread.
+    /// A thread or its runtime could not be created.
     pub fn start(
-        place: &Place,
+        context: &Place,
         programs: BTreeMap<Kind, Program>,
         shutdown: &watch::Receiver<bool>,
     ) -> anyhow::Result<Callbacks> {
@@ -194,19 +197,19 @@ impl Callbacks {
         for (kind, program) in programs {
             let slot = Arc::new(Slot::new(kind, program.time_limit));
             let worker = Worker {
-                place: place.clone(),
+                place: context.clone(),
                 program,
                 slot: Arc::clone(&slot),
             };
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
-                .context("a runtime for callbacks")?;
+                .context("could not create the runtime for a callback worker")?;
             let shutdown = shutdown.clone();
             std::thread::Builder::new()
                 .name("clusterd-call".to_owned())
                 .spawn(move || runtime.block_on(worker.run(shutdown)))
-                .context("a thread for callbacks")?;
+                .context("could not start a callback worker thread")?;
             slots.insert(kind, slot);
         }
         Ok(Callbacks {
@@ -217,20 +220,20 @@ impl Callbacks {
         })
     }
 
-    /// Whether anything would be told.
+    /// Whether any callback is configured.
     pub fn is_wanted(&self) -> bool {
         self.shared.is_some()
     }
 
-    /// Takes over what the member's loop has seen; never waits.
-    pub fn look(&self, sight: &Sight) {
+    /// Queues the callbacks that an observation triggers. Does not block.
+    pub fn look(&self, observation: &Sight) {
         let Some(shared) = &self.shared else { return };
-        for call in lock(&shared.changes).look(sight) {
+        for call in lock(&shared.changes).look(observation) {
             shared.queue(call);
         }
     }
 
-    /// PostgreSQL has read its configuration again, on request; never waits.
+    /// Queues `on_reload` after a requested configuration reload. Does not block.
     pub fn reloaded(&self) {
         let Some(shared) = &self.shared else { return };
         let call = lock(&shared.changes).now(Kind::OnReload);
@@ -239,8 +242,8 @@ impl Callbacks {
         }
     }
 
-    /// Before a planned stop: returns when the program has ended, or was killed at its limit. How it ended
-    /// changes nothing. Dropped before that, the program is killed.
+    /// Runs `before_stop` until it exits or is killed at its time limit, ignoring the result.
+    /// Dropping the future kills the command.
     pub async fn before_stop(&self) {
         let Some(shared) = &self.shared else { return };
         let Some(slot) = shared.slots.get(&Kind::BeforeStop) else {
@@ -252,8 +255,8 @@ impl Callbacks {
         }
     }
 
-    /// Before a promotion in the place of another member: whether the program allows it. One that fails, hangs or cannot
-    /// be started does not. Dropped before its end, it is killed.
+    /// Runs `pre_promote` and returns whether the promotion may proceed. A command that fails,
+    /// times out or cannot be started vetoes it. Dropping the future kills the command.
     pub async fn pre_promote(&self) -> bool {
         let slots = self.shared.as_ref().map(|shared| &shared.slots);
         let Some(slot) = slots.and_then(|slots| slots.get(&Kind::PrePromote)) else {
@@ -270,13 +273,13 @@ impl Callbacks {
         }
     }
 
-    /// How all have gone, in the order of [`Kind::ALL`].
+    /// Returns the statistics of the configured callbacks, in the order of [`Kind::ALL`].
     pub fn told(&self) -> Vec<Told> {
         let slots = self.shared.iter().flat_map(|shared| shared.slots.values());
         slots.map(|slot| slot.told()).collect()
     }
 
-    /// After the shutdown was told: returns when no program runs any more.
+    /// Waits for the workers to exit after shutdown has been signalled.
     pub async fn ended(&self) {
         for slot in self.shared.iter().flat_map(|shared| shared.slots.values()) {
             slot.ended().await;

@@ -1,8 +1,7 @@
-//! Runs the programs of one kind, one at a time, each in a process group of its own that is killed as a
-//! whole when the time is up.
+//! Runs the calls of one callback sequentially, each in its own process group, which is killed on
+//! timeout.
 //!
-//! At most one waits: a newer one takes the place of an older one, because what it would have said is no
-//! longer so.
+//! The queue holds one call. A newer call replaces a waiting one, whose state is out of date.
 
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
@@ -16,25 +15,26 @@ use tokio::time::{Instant, timeout};
 
 use super::{Call, Kind, Last, Place, Program, Told, lock};
 
-/// So much of what a program says is logged; the rest is read and dropped. Unit: bytes.
+/// Maximum number of output bytes logged per run; the rest is read and discarded.
 const SAID_LIMIT: usize = 2048;
-/// What a program that has ended said is waited for so long: something it left behind may hold the pipe.
+/// How long to keep reading output after the command exits. A background child may keep the pipe
+/// open.
 const LAST_WORDS: Duration = Duration::from_millis(200);
-/// When the daemon ends, a program that runs may go on for so long.
+/// How long a running command may continue at shutdown.
 const GRACE: Duration = Duration::from_secs(3);
-/// Nobody who waits for a program waits longer than its limit and this, even if it cannot be started or
-/// killed because of its disk.
+/// Extra time that a caller waits beyond the time limit, in case a stalled disk prevents starting
+/// or killing the command.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// One to be run.
+/// A call waiting to run.
 #[derive(Debug)]
 struct Queued {
     call: Call,
-    /// Somebody waits for its end; gone when nobody does any more.
+    /// Sends the result to a waiting caller; closed if the caller has stopped waiting.
     awaited: Option<oneshot::Sender<bool>>,
 }
 
-/// The queue of one kind, and its results.
+/// The queue and statistics of one callback.
 #[derive(Debug)]
 pub(super) struct Slot {
     queued: Mutex<Option<Queued>>,
@@ -44,19 +44,19 @@ pub(super) struct Slot {
     has_ended: watch::Sender<bool>,
 }
 
-/// The thread of one kind.
+/// The worker thread of one callback.
 pub(super) struct Worker {
     pub(super) place: Place,
     pub(super) program: Program,
     pub(super) slot: Arc<Slot>,
 }
 
-/// How one ended.
+/// How a run ended.
 enum Ending {
     Done,
     Failed(String),
     TimedOut,
-    /// Whoever waited for it does not any more, or the daemon ends.
+    /// The caller stopped waiting, or the daemon is shutting down.
     Abandoned,
 }
 
@@ -86,7 +86,7 @@ impl Slot {
         });
     }
 
-    /// Returns at its end whether it ended well; dropped before, the program is killed.
+    /// Runs the call and returns whether it succeeded. Dropping the future kills the command.
     pub(super) async fn run(&self, call: Call) -> bool {
         let (awaited, end) = oneshot::channel();
         self.put(Queued {
@@ -94,12 +94,13 @@ impl Slot {
             awaited: Some(awaited),
         });
         match timeout(self.time_limit + MARGIN, end).await {
-            // An error: a newer one took its place.
+            // The channel is closed if a newer call has replaced this one.
             Ok(ended) => ended.unwrap_or(false),
             Err(_) => {
                 tracing::warn!(
                     callback = call.kind.word(),
-                    "its program can be neither started nor killed; it is not waited for"
+                    "callback could not be started or killed within its time limit; no \
+                     longer waiting for it"
                 );
                 false
             }
@@ -112,9 +113,9 @@ impl Slot {
 
     pub(super) async fn ended(&self) {
         let mut ended = self.has_ended.subscribe();
-        let over = ended.wait_for(|over| *over);
-        // A program on a disk that stands still must not hold up the end of the daemon.
-        let _ = timeout(GRACE + MARGIN, over).await;
+        let has_ended = ended.wait_for(|has_ended| *has_ended);
+        // A command on a stalled disk must not block the daemon's shutdown.
+        let _ = timeout(GRACE + MARGIN, has_ended).await;
     }
 
     fn put(&self, next: Queued) {
@@ -124,7 +125,7 @@ impl Slot {
             tracing::info!(
                 callback = old.call.kind.word(),
                 role = old.call.role.word(),
-                "not run: a newer one takes its place"
+                "callback skipped: superseded by a newer event"
             );
         }
         self.bell.notify_one();
@@ -132,7 +133,7 @@ impl Slot {
 }
 
 impl Worker {
-    /// Until the daemon ends.
+    /// Processes calls until shutdown.
     pub(super) async fn run(self, mut shutdown: watch::Receiver<bool>) {
         loop {
             tokio::select! {
@@ -151,75 +152,76 @@ impl Worker {
     async fn one(&self, mut next: Queued, shutdown: &mut watch::Receiver<bool>) {
         lock(&self.slot.told).is_running = true;
         let begin = Instant::now();
-        let mut said = Vec::new();
-        let ending = {
-            let gone = async {
+        let mut output = Vec::new();
+        let outcome = {
+            let cancelled = async {
                 let no_longer_awaited = async {
                     match &mut next.awaited {
                         Some(awaited) => awaited.closed().await,
                         None => std::future::pending().await,
                     }
                 };
-                let over = async {
+                let grace_expired = async {
                     let _ = shutdown.wait_for(|stop| *stop).await;
                     tokio::time::sleep(GRACE).await;
                 };
-                tokio::select! { () = no_longer_awaited => {}, () = over => {} }
+                tokio::select! { () = no_longer_awaited => {}, () = grace_expired => {} }
             };
             tokio::select! {
                 biased;
-                () = gone => Ending::Abandoned,
-                ending = self.program(next.call, &mut said) => ending,
+                () = cancelled => Ending::Abandoned,
+                outcome = self.program(next.call, &mut output) => outcome,
             }
         };
-        self.keep(next.call, &ending, begin.elapsed(), &said);
+        self.keep(next.call, &outcome, begin.elapsed(), &output);
         if let Some(awaited) = next.awaited {
-            // Nobody may wait any more.
-            let _ = awaited.send(matches!(ending, Ending::Done));
+            // The caller may have stopped waiting.
+            let _ = awaited.send(matches!(outcome, Ending::Done));
         }
     }
 
-    fn keep(&self, call: Call, ending: &Ending, took: Duration, said: &[u8]) {
-        let said = String::from_utf8_lossy(said);
+    fn keep(&self, call: Call, outcome: &Ending, took: Duration, output: &[u8]) {
+        let output = String::from_utf8_lossy(output);
         let (callback, role) = (call.kind.word(), call.role.word());
-        let (said, limit) = (said.trim(), self.program.time_limit);
-        let text = match ending {
-            Ending::Done => format!("{role}: done in {took:.1?}"),
-            Ending::Failed(why) => format!("{role}: failed after {took:.1?}: {why}"),
-            Ending::TimedOut => format!("{role}: killed after its time limit of {limit:?}"),
-            Ending::Abandoned => format!("{role}: killed: nobody waits for it any more"),
+        let (output, limit) = (output.trim(), self.program.time_limit);
+        let text = match outcome {
+            Ending::Done => format!("{role}: callback succeeded in {took:.1?}"),
+            Ending::Failed(error) => format!("{role}: callback failed after {took:.1?}: {error}"),
+            Ending::TimedOut => format!("{role}: callback killed after its time limit of {limit:?}"),
+            Ending::Abandoned => format!("{role}: callback killed because the operation was cancelled or clusterd is \
+             stopping"),
         };
-        let is_done = matches!(ending, Ending::Done);
-        if is_done {
-            tracing::info!(callback, said, "{text}");
+        let succeeded = matches!(outcome, Ending::Done);
+        if succeeded {
+            tracing::info!(callback, output, "{text}");
         } else {
-            tracing::warn!(callback, said, "{text}");
+            tracing::warn!(callback, output, "{text}");
         }
-        let mut told = lock(&self.slot.told);
-        match ending {
-            Ending::Done => told.done += 1,
-            Ending::Failed(_) | Ending::Abandoned => told.failed += 1,
-            Ending::TimedOut => told.timed_out += 1,
+        let mut stats = lock(&self.slot.told);
+        match outcome {
+            Ending::Done => stats.done += 1,
+            Ending::Failed(_) | Ending::Abandoned => stats.failed += 1,
+            Ending::TimedOut => stats.timed_out += 1,
         }
-        told.is_running = false;
-        told.last = Some(Last {
-            is_done,
+        stats.is_running = false;
+        stats.last = Some(Last {
+            is_done: succeeded,
             text,
             at: (self.place.clock)(),
             took,
         });
     }
 
-    /// Dropped at any await, the group is killed.
-    async fn program(&self, call: Call, said: &mut Vec<u8>) -> Ending {
+    /// Runs the command. Dropping the future kills its process group.
+    async fn program(&self, call: Call, output: &mut Vec<u8>) -> Ending {
         let mut child = match self.command(call).spawn() {
             Ok(child) => child,
-            Err(error) => return Ending::Failed(format!("it cannot be started: {error}")),
+            Err(error) => return Ending::Failed(format!("could not start the command: {error}")),
         };
         let group = Group(child.id());
         let (out, err) = (child.stdout.take(), child.stderr.take());
-        let words = Mutex::new(said);
-        let reading = async { tokio::join!(read(out, &words), read(err, &words)) };
+        let buffer = Mutex::new(output);
+        let reading = async { tokio::join!(read(out, &buffer), read(err, &buffer)) };
         tokio::pin!(reading);
         let mut has_read = false;
         let ended = async {
@@ -234,7 +236,7 @@ impl Worker {
             group.kill(&mut child).await;
             return Ending::TimedOut;
         };
-        // Whatever it left running on purpose is its own affair.
+        // Background processes that the command started are left running.
         group.leave();
         if !has_read {
             let _ = timeout(LAST_WORDS, &mut reading).await;
@@ -253,7 +255,7 @@ impl Worker {
         };
         let (cluster, me) = (self.place.cluster.as_str(), self.place.me.to_string());
         let mut command = Command::new(program);
-        // Made from nothing: no secret of the daemon's environment reaches a program.
+        // Start from an empty environment so that the daemon's secrets do not leak to the command.
         command
             .args(arguments)
             .args([call.kind.word(), call.role.word(), cluster])
@@ -281,14 +283,15 @@ impl Worker {
     }
 }
 
-/// The process group of a program that has not been waited for: until then its number is nobody else's.
+/// Kills a command's process group on drop. The id cannot be reused until the child has been
+/// reaped.
 struct Group(Option<u32>);
 
 impl Group {
     fn signal(&self) {
         let pid = self.0.and_then(|id| i32::try_from(id).ok());
         if let Some(pid) = pid.and_then(Pid::from_raw) {
-            // Gone already is as good.
+            // The group may already have exited.
             let _ = kill_process_group(pid, Signal::KILL);
         }
     }
@@ -310,14 +313,15 @@ impl Drop for Group {
     }
 }
 
-/// Keeps the beginning, and reads on so that the program is never held up.
-async fn read(from: Option<impl AsyncRead + Unpin>, words: &Mutex<&mut Vec<u8>>) {
+/// Keeps the start of the output and drains the rest, so that the command never blocks on a full
+/// pipe.
+async fn read(from: Option<impl AsyncRead + Unpin>, buffer: &Mutex<&mut Vec<u8>>) {
     let Some(mut from) = from else { return };
-    let mut piece = [0; 512];
-    while let Ok(length @ 1..) = from.read(&mut piece).await {
-        let mut words = lock(words);
-        let room = SAID_LIMIT - words.len();
-        words.extend_from_slice(&piece[..length.min(room)]);
+    let mut chunk = [0; 512];
+    while let Ok(length @ 1..) = from.read(&mut chunk).await {
+        let mut buffer = lock(buffer);
+        let remaining = SAID_LIMIT - buffer.len();
+        buffer.extend_from_slice(&chunk[..length.min(remaining)]);
     }
 }
 

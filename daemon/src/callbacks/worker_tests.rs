@@ -1,4 +1,4 @@
-//! Real child processes: what they are told, when they are killed, what is recorded.
+//! Tests with real child processes: arguments, environment, timeouts and statistics.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,12 +10,12 @@ use cluster_core::model::{Epoch, TimelineId};
 use super::super::{Callbacks, Server, Sight};
 use super::*;
 
-/// No test waits longer than this for anything.
+/// The timeout of every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// A limit that no test reaches by accident.
 const LONG: Duration = Duration::from_secs(60);
 
-/// A program in a directory of its own, and the daemon's end.
+/// A callback script in a temporary directory, and the shutdown signal.
 struct Scene {
     dir: tempfile::TempDir,
     stop: watch::Sender<bool>,
@@ -27,8 +27,9 @@ fn moment() -> Moment {
 }
 
 impl Scene {
-    /// `script` is what /bin/sh runs for `kind`; its own directory is `$HERE`. A file that was just written
-    /// is not started itself: another test's fork may still hold it open for writing.
+    /// Runs `script` through `/bin/sh` for `kind`, with its directory in `$HERE`. The file is not
+    /// executed directly, because another test's fork may still hold it open for writing
+    /// (`ETXTBSY`).
     fn new(kind: Kind, script: &str, time_limit: Duration) -> Scene {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("told");
@@ -40,17 +41,17 @@ impl Scene {
 
     fn with(dir: tempfile::TempDir, kind: Kind, command: &[&str], time_limit: Duration) -> Scene {
         let program = Program {
-            command: command.iter().map(|&word| word.to_owned()).collect(),
+            command: command.iter().map(|&argument| argument.to_owned()).collect(),
             time_limit,
         };
         let stop = watch::Sender::new(false);
-        let place = Place {
+        let context = Place {
             cluster: "main".parse().expect("a name"),
             me: "m1".parse().expect("a name"),
             clock: moment,
         };
         let programs = BTreeMap::from([(kind, program)]);
-        let callbacks = Callbacks::start(&place, programs, &stop.subscribe()).expect("threads");
+        let callbacks = Callbacks::start(&context, programs, &stop.subscribe()).expect("threads");
         Scene {
             dir,
             stop,
@@ -71,7 +72,7 @@ impl Scene {
         fs::read_to_string(self.dir.path().join(name)).unwrap_or_default()
     }
 
-    /// Until it holds; shows what was seen last.
+    /// Waits until the statistics satisfy `holds`, and prints them on timeout.
     async fn wait(&self, what: &str, holds: impl Fn(&Told) -> bool) -> Told {
         let seen = || self.callbacks.told().remove(0);
         let wait = async {
@@ -84,7 +85,7 @@ impl Scene {
         seen()
     }
 
-    /// Until a file has a whole line; it.
+    /// Waits until the file contains a complete line, and returns it.
     async fn line(&self, name: &str) -> String {
         let wait = async {
             while !self.file(name).ends_with('\n') {
@@ -99,7 +100,7 @@ impl Scene {
 
 fn is_alive(pid: &str) -> bool {
     let stat = fs::read_to_string(Path::new("/proc").join(pid).join("stat")).unwrap_or_default();
-    // The state follows the name in brackets; a zombie is dead.
+    // The state follows the parenthesized name. A zombie counts as dead.
     let state = stat.rsplit_once(") ").map(|(_, rest)| rest.to_owned());
     state.is_some_and(|state| !state.starts_with('Z'))
 }
@@ -110,7 +111,7 @@ async fn gone(pid: &str) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(timeout(PATIENCE, wait).await.is_ok(), "{pid} lives");
+    assert!(timeout(PATIENCE, wait).await.is_ok(), "process {pid} is still running");
 }
 
 const STANDBY: Server = Server::Standby { started_unix_ms: 1 };
@@ -123,11 +124,11 @@ const PRIMARY: Server = Server::Primary {
 async fn a_program_is_told_as_patroni_tells_it_and_nothing_of_our_environment() {
     let script =
         "echo \"$*\" > $HERE/arguments; env > $HERE/environment; echo said; echo wrong >&2";
-    let scene = Scene::new(Kind::OnStart, script, LONG);
-    scene.look(STANDBY);
-    let told = scene.wait("it is done", |told| told.done == 1).await;
-    assert_eq!(scene.file("arguments"), "first on_start replica main\n");
-    let environment = scene.file("environment");
+    let fixture = Scene::new(Kind::OnStart, script, LONG);
+    fixture.look(STANDBY);
+    let stats = fixture.wait("the callback succeeds", |stats| stats.done == 1).await;
+    assert_eq!(fixture.file("arguments"), "first on_start replica main\n");
+    let environment = fixture.file("environment");
     for line in [
         "CLUSTERD_CLUSTER=main",
         "CLUSTERD_MEMBER=m1",
@@ -136,10 +137,10 @@ async fn a_program_is_told_as_patroni_tells_it_and_nothing_of_our_environment() 
         "CLUSTERD_EPOCH=4",
         "CLUSTERD_TIMELINE=2",
     ] {
-        assert!(environment.lines().any(|it| it == line), "{environment}");
+        assert!(environment.lines().any(|actual| actual == line), "{environment}");
     }
     assert!(!environment.contains("CARGO"), "{environment}");
-    let last = told.last.expect("it has run");
+    let last = stats.last.expect("the callback has run");
     assert!(last.is_done && last.at == moment(), "{last:?}");
 }
 
@@ -148,114 +149,114 @@ async fn a_program_that_hangs_is_killed_with_its_children_and_the_newest_word_fo
     let script = "case $3 in primary) sleep 1000 & echo $! > $HERE/child; wait;; \
                   *) echo $3 >> $HERE/after;; esac";
     let limit = Duration::from_secs(1);
-    let scene = Scene::new(Kind::OnRoleChange, script, limit);
-    scene.look(STANDBY);
-    scene.look(PRIMARY);
-    let child = scene.line("child").await;
+    let fixture = Scene::new(Kind::OnRoleChange, script, limit);
+    fixture.look(STANDBY);
+    fixture.look(PRIMARY);
+    let child = fixture.line("child").await;
     assert!(is_alive(&child));
-    // Two more while it hangs: only the newest of them is run.
-    scene.look(Server::Down);
-    scene.look(STANDBY);
-    let told = scene.wait("the newest", |told| told.done == 1).await;
+    // Two more calls arrive while it hangs; only the latest runs.
+    fixture.look(Server::Down);
+    fixture.look(STANDBY);
+    let stats = fixture.wait("the latest call runs", |stats| stats.done == 1).await;
     gone(&child).await;
-    assert_eq!(scene.file("after"), "replica\n", "demoted was replaced");
-    let counts = (told.failed, told.timed_out, told.replaced);
-    assert_eq!(counts, (0, 1, 1), "{told:?}");
+    assert_eq!(fixture.file("after"), "replica\n", "demoted was replaced");
+    let counts = (stats.failed, stats.timed_out, stats.replaced);
+    assert_eq!(counts, (0, 1, 1), "{stats:?}");
 }
 
 #[tokio::test]
 async fn what_fails_and_what_cannot_be_started_is_recorded() {
-    let scene = Scene::new(Kind::OnStart, "exit 3", LONG);
-    scene.look(STANDBY);
-    let told = scene.wait("it failed", |told| told.failed == 1).await;
-    let text = told.last.expect("it has run").text;
+    let fixture = Scene::new(Kind::OnStart, "exit 3", LONG);
+    fixture.look(STANDBY);
+    let stats = fixture.wait("the callback fails", |stats| stats.failed == 1).await;
+    let text = stats.last.expect("the callback has run").text;
     assert!(text.contains("exit status: 3"), "{text}");
     let dir = tempfile::tempdir().expect("a directory");
-    let scene = Scene::with(dir, Kind::OnStart, &["/nowhere/told"], LONG);
-    scene.look(STANDBY);
-    let told = scene.wait("it failed too", |told| told.failed == 1).await;
-    let text = told.last.expect("it has run").text;
-    assert!(text.contains("cannot be started"), "{text}");
+    let fixture = Scene::with(dir, Kind::OnStart, &["/nowhere/told"], LONG);
+    fixture.look(STANDBY);
+    let stats = fixture.wait("the callback fails to start", |stats| stats.failed == 1).await;
+    let text = stats.last.expect("the callback has run").text;
+    assert!(text.contains("could not start"), "{text}");
 }
 
 #[tokio::test]
 async fn what_a_program_leaves_running_is_not_waited_for_and_its_flood_is_bounded() {
     let script = "(echo $$ >/dev/null; sleep 1000) & echo $! > $HERE/child; \
                   yes | head -c 1000000; exit 0";
-    let scene = Scene::new(Kind::OnStart, script, LONG);
-    scene.look(STANDBY);
-    scene.wait("it is done", |told| told.done == 1).await;
-    let child = scene.line("child").await;
-    assert!(is_alive(&child), "it was left to itself");
+    let fixture = Scene::new(Kind::OnStart, script, LONG);
+    fixture.look(STANDBY);
+    fixture.wait("the callback succeeds", |stats| stats.done == 1).await;
+    let child = fixture.line("child").await;
+    assert!(is_alive(&child), "the background process keeps running");
     let pid = child.parse().ok().and_then(Pid::from_raw).expect("a pid");
     rustix::process::kill_process(pid, Signal::KILL).expect("killed");
-    let mut said = Vec::new();
-    let words = Mutex::new(&mut said);
+    let mut output = Vec::new();
+    let buffer = Mutex::new(&mut output);
     let flood = vec![b'y'; 3 * SAID_LIMIT];
-    read(Some(&flood[..]), &words).await;
-    assert_eq!(said.len(), SAID_LIMIT);
+    read(Some(&flood[..]), &buffer).await;
+    assert_eq!(output.len(), SAID_LIMIT);
 }
 
 #[tokio::test]
 async fn before_stop_is_waited_for_within_its_limit_and_killed_when_a_fence_comes() {
     let script = "test -e $HERE/quick && exit 1; echo $$ > $HERE/pid; sleep 1000";
-    let scene = Scene::new(Kind::BeforeStop, script, LONG);
-    scene.callbacks.before_stop().await;
+    let fixture = Scene::new(Kind::BeforeStop, script, LONG);
+    fixture.callbacks.before_stop().await;
     assert_eq!(
-        scene.callbacks.told()[0].last,
+        fixture.callbacks.told()[0].last,
         None,
-        "nothing runs: nothing to stop"
+        "the callback is skipped while no server is running"
     );
-    scene.look(PRIMARY);
-    fs::write(scene.dir.path().join("quick"), "").expect("written");
-    scene.callbacks.before_stop().await;
-    let told = scene.callbacks.told().remove(0);
-    assert_eq!((told.failed, told.is_running), (1, false), "{told:?}");
+    fixture.look(PRIMARY);
+    fs::write(fixture.dir.path().join("quick"), "").expect("written");
+    fixture.callbacks.before_stop().await;
+    let stats = fixture.callbacks.told().remove(0);
+    assert_eq!((stats.failed, stats.is_running), (1, false), "{stats:?}");
 
-    fs::remove_file(scene.dir.path().join("quick")).expect("removed");
+    fs::remove_file(fixture.dir.path().join("quick")).expect("removed");
     let pid = tokio::select! {
-        () = scene.callbacks.before_stop() => panic!("it hangs"),
-        pid = scene.line("pid") => pid,
+        () = fixture.callbacks.before_stop() => panic!("the callback should still be running"),
+        pid = fixture.line("pid") => pid,
     };
     gone(&pid).await;
-    let told = scene.wait("it is recorded", |told| told.failed == 2).await;
-    assert!(told.last.expect("it has run").text.contains("killed"));
+    let stats = fixture.wait("the result is recorded", |stats| stats.failed == 2).await;
+    assert!(stats.last.expect("the callback has run").text.contains("killed"));
 }
 
 #[tokio::test]
 async fn pre_promote_allows_only_by_ending_well() {
     let script = "test -e $HERE/allowed";
-    let scene = Scene::new(Kind::PrePromote, script, LONG);
-    assert!(!scene.callbacks.pre_promote().await, "no server was seen");
-    scene.look(STANDBY);
-    assert!(!scene.callbacks.pre_promote().await);
-    fs::write(scene.dir.path().join("allowed"), "").expect("written");
-    assert!(scene.callbacks.pre_promote().await);
+    let fixture = Scene::new(Kind::PrePromote, script, LONG);
+    assert!(!fixture.callbacks.pre_promote().await, "no server was seen");
+    fixture.look(STANDBY);
+    assert!(!fixture.callbacks.pre_promote().await);
+    fs::write(fixture.dir.path().join("allowed"), "").expect("written");
+    assert!(fixture.callbacks.pre_promote().await);
     let hangs = Scene::new(Kind::PrePromote, "sleep 1000", Duration::from_secs(1));
     hangs.look(STANDBY);
     assert!(!hangs.callbacks.pre_promote().await, "killed at its limit");
-    assert!(Callbacks::default().pre_promote().await, "there is none");
+    assert!(Callbacks::default().pre_promote().await, "no callback is configured");
 }
 
 #[tokio::test]
 async fn before_stop_returns_at_its_limit() {
-    let scene = Scene::new(Kind::BeforeStop, "sleep 1000", Duration::from_secs(1));
-    scene.look(PRIMARY);
+    let fixture = Scene::new(Kind::BeforeStop, "sleep 1000", Duration::from_secs(1));
+    fixture.look(PRIMARY);
     let begin = Instant::now();
-    scene.callbacks.before_stop().await;
+    fixture.callbacks.before_stop().await;
     assert!(begin.elapsed() < PATIENCE, "{:?}", begin.elapsed());
-    let told = scene
-        .wait("it is recorded", |told| told.timed_out == 1)
+    let stats = fixture
+        .wait("the result is recorded", |stats| stats.timed_out == 1)
         .await;
-    assert_eq!((told.done, told.failed), (0, 0));
+    assert_eq!((stats.done, stats.failed), (0, 0));
 }
 
 #[tokio::test]
 async fn the_end_of_the_daemon_leaves_no_program_behind() {
-    let scene = Scene::new(Kind::OnStart, "echo $$ > $HERE/pid; sleep 1000", LONG);
-    scene.look(STANDBY);
-    let pid = scene.line("pid").await;
-    scene.stop.send_replace(true);
-    scene.callbacks.ended().await;
+    let fixture = Scene::new(Kind::OnStart, "echo $$ > $HERE/pid; sleep 1000", LONG);
+    fixture.look(STANDBY);
+    let pid = fixture.line("pid").await;
+    fixture.stop.send_replace(true);
+    fixture.callbacks.ended().await;
     gone(&pid).await;
 }

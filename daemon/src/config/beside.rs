@@ -1,114 +1,139 @@
-//! What there is beside PostgreSQL: programs of the operator, endpoints, poolers, the repository of backups.
+//! Validated configuration of the integrations: callbacks, webhooks, PgBouncer and backup
+//! repositories.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::secret::Secret;
-use crate::webhooks::payload::Severity;
 
-/// What an endpoint understands.
+/// The severity of an event.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// A routine event.
+    Info,
+    /// An operation failed or something needs attention.
+    Warning,
+    /// The cluster does not accept writes.
+    Critical,
+}
+
+impl Severity {
+    /// Returns the name used in the configuration and in payloads.
+    pub fn word(self) -> &'static str {
+        match self {
+            Severity::Info => "info",
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+/// The payload format of a webhook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WebhookFormat {
-    /// The event as `/events` has it.
+    /// The event in the format of `/events`.
     Json,
-    /// Events API v2.
+    /// PagerDuty Events API v2.
     Pagerduty,
-    /// Alert API.
+    /// Opsgenie Alert API.
     Opsgenie,
 }
 
-/// An endpoint that events are sent to.
+/// An HTTP endpoint that receives events.
 #[derive(Clone, Debug)]
 pub struct WebhookConfig {
-    /// What it is called in the log.
+    /// The name used in the log.
     pub name: String,
-    /// What it understands.
+    /// The payload format.
     pub format: WebhookFormat,
-    /// Where to.
+    /// The endpoint URL.
     pub url: String,
-    /// The service's key; of `json` a bearer token.
+    /// The service's API key, or a bearer token for the `json` format.
     pub key: Option<Secret>,
-    /// Events at least as grave.
+    /// The minimum severity of the events to send.
     pub least: Severity,
 }
 
-/// PgBouncers that are paused around a switchover.
+/// The PgBouncer instances that are paused during a switchover.
 #[derive(Clone, Debug)]
 pub struct PgbouncerConfig {
-    /// `host:port` of each.
+    /// The `host:port` of each instance.
     pub addresses: Vec<String>,
-    /// Who gives the commands.
+    /// The admin console user.
     pub user: String,
-    /// None: their `pg_hba` or `auth_type` asks for none.
+    /// The admin console password; `None` if PgBouncer does not require one.
     pub password: Option<Secret>,
     /// How long a switchover waits for transactions to end.
     pub pause_limit: Duration,
-    /// The one of this host that leads to the primary itself.
+    /// The instance on this host that connects directly to the primary.
     pub local: Option<LocalPgbouncer>,
 }
 
-/// A PgBouncer on this host whose configuration includes a file of clusterd's.
+/// A PgBouncer on this host whose configuration includes a file written by clusterd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalPgbouncer {
-    /// `host:port` of its admin console.
+    /// The `host:port` of its admin console.
     pub address: String,
-    /// The file.
+    /// The file in which clusterd writes the primary's address.
     pub include_file: PathBuf,
 }
 
-/// Where backups and archived WAL go.
+/// The repository for base backups and archived WAL.
 #[derive(Clone, Debug)]
 pub struct BackupConfig {
-    /// An absolute path of a directory, or the URL of an object store.
+    /// An absolute directory path or an object store URL.
     pub repository: String,
-    /// What it is opened with: file of credentials, public keys, rate.
+    /// Repository options: credentials file, public keys and rate limit.
     pub options: cluster_backup::Options,
-    /// Credentials with which scheduled verifications read; none: those of the options.
+    /// Credentials for scheduled verifications; defaults to those in `options`.
     pub read_credentials: Option<PathBuf>,
-    /// Credentials with which scheduled prunings delete; none: those of the options.
+    /// Credentials for scheduled pruning; defaults to those in `options`.
     pub prune_credentials: Option<PathBuf>,
-    /// The private key that opens what is encrypted.
+    /// The private key for decryption.
     pub identity: Option<PathBuf>,
-    /// How often what was written since is sent; zero: with its segment only.
+    /// Interval at which partial WAL segments are uploaded; zero archives only complete segments.
     pub stream_interval: Duration,
-    /// How often the archive is looked at for holes; zero: never.
+    /// Interval at which the archive is checked for WAL gaps; zero disables the check.
     pub audit_interval: Duration,
-    /// The program that PostgreSQL archives with.
+    /// The binary used in `archive_command`.
     pub binary: PathBuf,
-    /// Other repositories that are kept as copies of this one.
+    /// Mirrors of this repository.
     pub copies: Vec<CopyConfig>,
 }
 
-/// A repository that is only read.
+/// A repository that is only read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadRepository {
-    /// An absolute path of a directory, or the URL of an object store.
+    /// An absolute directory path or an object store URL.
     pub repository: String,
-    /// Credentials that may read.
+    /// Credentials with read access.
     pub credentials: Option<PathBuf>,
-    /// The private key that opens what is encrypted.
+    /// The private key for decryption.
     pub identity: Option<PathBuf>,
-    /// The program that PostgreSQL fetches with.
+    /// The binary used in `restore_command`.
     pub binary: PathBuf,
 }
 
-/// Another repository that is kept as a copy.
+/// A mirror of the backup repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyConfig {
-    /// An absolute path of a directory, or the URL of an object store.
+    /// An absolute directory path or an object store URL.
     pub repository: String,
-    /// Credentials that may list and put there.
+    /// Credentials with list and write access.
     pub credentials: Option<PathBuf>,
-    /// How long after one copying the next begins.
+    /// The delay between the end of one synchronization and the start of the next.
     pub interval: Duration,
 }
 
-/// A program of the operator.
+/// A callback command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallbackProgram {
-    /// Its absolute path, and the arguments that come before clusterd's.
+    /// The absolute path of the executable, and the arguments that precede those added by clusterd.
     pub command: Vec<String>,
-    /// After this it is killed with its process group.
+    /// After this time the command's process group is killed.
     pub time_limit: Duration,
 }
 

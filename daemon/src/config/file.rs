@@ -1,8 +1,8 @@
-//! The config file as it is written: one struct a table, nothing checked but the names of keys.
+//! The schema of the configuration file: one struct per TOML table.
 //!
-//! Times, sizes and addresses stay text here (`"10s"`, `"16MB"`, `"host:port"`), so that
-//! `validate.rs` can report every bad one at once; serde would stop at the first. The documentation
-//! of the keys for people is `config/clusterd.toml`; a test compares the two.
+//! Durations, sizes and addresses stay strings here (`"10s"`, `"16MB"`, `"host:port"`) so that
+//! validation can report every invalid value at once; serde would stop at the first. The keys are
+//! documented for users in `config/clusterd.toml`, and a test keeps the two in sync.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use super::file_beside::*;
 use super::secret::Secret;
 
-/// The whole file.
+/// The whole configuration file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct File {
@@ -25,47 +25,48 @@ pub struct File {
     pub kind: String,
     /// Directory of the daemon's own durable state.
     pub state_dir: PathBuf,
-    /// Lease and Raft times of a new cluster: `fast`, `lan` or `wan`.
+    /// The lease and Raft timing preset of a new cluster: `fast`, `lan` or `wan`.
     pub preset: String,
     /// A faster preset for Raft's timers.
     pub raft_preset: Option<String>,
-    /// A group of two voters is accepted.
+    /// Allows a cluster with only two voters, which cannot fail over.
     pub accept_no_failover: bool,
-    /// Where this member listens.
+    /// Listen addresses.
     pub listen: ListenTable,
-    /// Where others reach this member.
+    /// The addresses at which others reach this member.
     pub advertise: AdvertiseTable,
     /// Secrets and certificates.
     pub security: SecurityTable,
-    /// The PostgreSQL of this member; absent on a witness.
+    /// This member's PostgreSQL; absent on a witness.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres: Option<PostgresTable>,
-    /// What the first data of a new cluster is made of.
+    /// How a new cluster is bootstrapped.
     pub bootstrap: BootstrapTable,
-    /// The dead-man's switch.
+    /// The guard process, which fences PostgreSQL when the lease expires.
     pub guard: GuardTable,
-    /// Backups and archived WAL; absent: none.
+    /// Base backups and WAL archiving; disabled if absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupTable>,
-    /// Where the cluster that this one follows archives; absent: what it streams is all there is.
+    /// The repository of the upstream cluster; if absent, a standby cluster relies on streaming
+    /// alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby_cluster: Option<StandbyClusterTable>,
-    /// Programs that are told what happens to PostgreSQL here.
+    /// Commands run when the state of the local PostgreSQL changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub callbacks: Option<CallbacksTable>,
-    /// PgBouncers that are paused around a switchover.
+    /// The PgBouncer instances that are paused during a switchover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pgbouncer: Option<PgbouncerTable>,
-    /// Endpoints that events are sent to by whoever leads.
+    /// HTTP endpoints to which the Raft leader sends events.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookTable>,
-    /// What an operator says about this member.
+    /// This member's tags.
     pub tags: TagsTable,
     /// Logging.
     pub log: LogTable,
-    /// Settings the cluster starts with.
+    /// The initial cluster settings.
     pub settings: SettingsTable,
-    /// Every first member, this one included.
+    /// The initial members, including this one.
     pub members: Vec<MemberTable>,
 }
 
@@ -73,11 +74,11 @@ pub struct File {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemberTable {
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// `database` or `witness`.
     pub kind: String,
-    /// Its gRPC address, `host:port`, as the others reach it.
+    /// The gRPC address at which the other members reach it, `host:port`.
     pub peer: String,
 }
 
@@ -89,7 +90,7 @@ pub struct ListenTable {
     pub grpc: String,
     /// HTTP, `address:port`.
     pub http: String,
-    /// Headers of every answer over HTTP.
+    /// Headers added to every HTTP response.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
 }
@@ -107,7 +108,7 @@ pub struct AdvertiseTable {
     /// PostgreSQL, `host:port`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres: Option<String>,
-    /// A pooler beside PostgreSQL, `host:port`.
+    /// A connection pooler in front of PostgreSQL, `host:port`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
 }
@@ -116,38 +117,38 @@ pub struct AdvertiseTable {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SecurityTable {
-    /// Shared by all members, in every handshake.
+    /// The secret with which members authenticate each other.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_secret: Option<Secret>,
-    /// File that holds it.
+    /// A file containing `cluster_secret`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_secret_file: Option<PathBuf>,
-    /// Needed by every verb that changes anything.
+    /// The token required for every operation that changes the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_token: Option<Secret>,
-    /// File that holds it.
+    /// A file containing `admin_token`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_token_file: Option<PathBuf>,
     /// Certificate chain (PEM) of both listeners.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_cert: Option<PathBuf>,
-    /// Its private key (PEM).
+    /// The private key (PEM) for `tls_cert`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_key: Option<PathBuf>,
-    /// What it is encrypted with.
+    /// The passphrase of `tls_key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_key_password: Option<Secret>,
-    /// File that holds it.
+    /// A file containing `tls_key_password`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_key_password_file: Option<PathBuf>,
-    /// Certificates (PEM) that the other members' certificates are signed by.
+    /// The CA certificates (PEM) that sign the other members' certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_ca: Option<PathBuf>,
-    /// Only clients with a certificate signed by `tls_ca` may talk gRPC.
+    /// Requires gRPC clients to present a certificate signed by `tls_ca`.
     pub client_auth: bool,
-    /// Which requests over HTTP need such a certificate: `none`, `writes` or `all`.
+    /// Which HTTP requests require such a certificate: `none`, `writes` or `all`.
     pub http_client_auth: String,
-    /// Addresses and networks from where anything may be changed; empty: from everywhere.
+    /// The addresses and networks from which changes are allowed; empty allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub write_allowlist: Vec<String>,
 }
@@ -175,14 +176,14 @@ impl Default for SecurityTable {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PostgresTable {
-    /// Directory of `postgres`, `initdb`, `pg_rewind` and the others.
+    /// Directory of the PostgreSQL binaries.
     pub bin_dir: PathBuf,
     /// PGDATA.
     pub data_dir: PathBuf,
     /// Separate directory for WAL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wal_dir: Option<PathBuf>,
-    /// Directory of the Unix socket; default `socket` below `state_dir`.
+    /// Directory of the Unix socket; defaults to `socket` in `state_dir`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub socket_dir: Option<PathBuf>,
     /// `listen_addresses`.
@@ -192,40 +193,40 @@ pub struct PostgresTable {
     /// Operating system user that PostgreSQL runs as.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub os_user: Option<String>,
-    /// Superuser of the database.
+    /// The database superuser.
     pub superuser: String,
-    /// Its password over TCP.
+    /// The superuser's password for TCP connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superuser_password: Option<Secret>,
-    /// File that holds it.
+    /// A file containing `superuser_password`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superuser_password_file: Option<PathBuf>,
-    /// Role that standbys stream with.
+    /// The role used for streaming replication.
     pub replication_user: String,
-    /// Its password.
+    /// The password of `replication_user`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication_password: Option<Secret>,
-    /// File that holds it.
+    /// A file containing `replication_password`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication_password_file: Option<PathBuf>,
     /// Role that pg_rewind connects with.
     pub rewind_user: String,
-    /// Its password.
+    /// The password of `rewind_user`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rewind_password: Option<Secret>,
-    /// File that holds it.
+    /// A file containing `rewind_password`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rewind_password_file: Option<PathBuf>,
     /// Database created at bootstrap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub app_database: Option<String>,
-    /// Its owner, created at bootstrap.
+    /// The owner of `app_database`, created at bootstrap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub app_user: Option<String>,
     /// The owner's password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub app_password: Option<Secret>,
-    /// File that holds it.
+    /// A file containing `app_password`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub app_password_file: Option<PathBuf>,
     /// `--locale` of a new cluster.
@@ -248,29 +249,29 @@ pub struct PostgresTable {
     /// libpq's `sslrootcert`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ssl_ca: Option<PathBuf>,
-    /// A clone may replace the old copy before it is complete.
+    /// Allows a clone to remove the old data directory before the new one is complete.
     pub clone_in_place: bool,
-    /// Space for WAL set aside before a rewind.
+    /// Disk space limit for the divergent WAL saved before a rewind.
     pub divergent_wal_cap: String,
-    /// Bandwidth of a clone, a second.
+    /// Bandwidth limit of a clone, per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clone_rate_limit: Option<String>,
-    /// What a clone is compressed with on the way.
+    /// The compression method for transferring a clone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clone_compression: Option<String>,
-    /// How a copy is made, tried in this order.
+    /// The methods for creating a standby, in the order in which they are tried.
     pub clone_methods: Vec<String>,
-    /// The program of the method `command`.
+    /// The command run by the `command` method.
     pub clone_command: Vec<String>,
-    /// More options of pg_basebackup.
+    /// Additional `pg_basebackup` options.
     pub clone_options: Vec<String>,
-    /// Other directories for tablespaces of a copy: theirs, ours.
+    /// Maps tablespace directories on the clone source to directories on this member.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tablespace_map: BTreeMap<PathBuf, PathBuf>,
-    /// More of libpq's parameters between members.
+    /// Additional libpq parameters for connections between members.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub conninfo: BTreeMap<String, String>,
-    /// This member's own PostgreSQL parameters.
+    /// PostgreSQL parameters for this member only.
     pub parameters: BTreeMap<String, toml::Value>,
 }
 
@@ -280,20 +281,20 @@ pub struct PostgresTable {
 pub struct GuardTable {
     /// `daemon` or `service`.
     pub started_by: String,
-    /// The program; default `clusterd-guard` beside `clusterd`.
+    /// The guard binary; defaults to `clusterd-guard` next to `clusterd`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub binary: Option<PathBuf>,
-    /// Its socket; default `guard.sock` below `state_dir`.
+    /// The guard's socket; defaults to `guard.sock` in `state_dir`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub socket: Option<PathBuf>,
-    /// `auto`, `none` or the parent group's directory.
+    /// `auto`, `none` or the directory of the parent cgroup.
     pub cgroup: String,
-    /// SCHED_FIFO priority; 0 asks for none.
+    /// The `SCHED_FIFO` priority; 0 disables real-time scheduling.
     pub realtime_priority: u8,
     /// Watchdog device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watchdog: Option<PathBuf>,
-    /// Timeout given to the device.
+    /// The timeout set on the watchdog device.
     pub watchdog_timeout: String,
 }
 
@@ -301,26 +302,26 @@ pub struct GuardTable {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TagsTable {
-    /// Never promoted.
+    /// Never promote this member.
     pub nofailover: bool,
-    /// Higher is preferred among equals.
+    /// Among otherwise equal candidates, the higher priority is promoted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failover_priority: Option<u32>,
-    /// Answers 503 on replica paths.
+    /// Return 503 on the replica health check endpoints.
     pub noloadbalance: bool,
-    /// Preferred source of a clone.
+    /// Prefer this member as the source of a clone.
     pub clonefrom: bool,
-    /// Never a sync standby.
+    /// Never use this member as a synchronous standby.
     pub nosync: bool,
-    /// Higher confirms first.
+    /// Members with a higher priority are preferred as synchronous standbys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_priority: Option<u32>,
-    /// The standby that this one streams from.
+    /// The standby to stream from (cascading replication).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicatefrom: Option<String>,
-    /// It gets its WAL from the archive alone.
+    /// Fetch WAL only from the archive.
     pub nostream: bool,
-    /// Any others.
+    /// User-defined tags.
     pub custom: BTreeMap<String, toml::Value>,
 }
 
@@ -328,27 +329,28 @@ pub struct TagsTable {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SettingsTable {
-    /// Who must confirm a commit: `sync`, `strict` or `async`.
+    /// The durability mode: `sync`, `strict` or `async`.
     pub mode: String,
-    /// How many standbys confirm a commit.
+    /// The number of standbys that must acknowledge a commit.
     pub k: u32,
-    /// In `strict`: never fewer than so many.
+    /// In `strict` mode, the minimum number of standbys that must acknowledge a commit.
     pub k_min: u32,
     /// The failure domain of each member.
     pub zones: BTreeMap<String, toml::Value>,
-    /// A standby further behind is no candidate.
+    /// A standby that lags by more than this is not a failover candidate.
     pub maximum_lag_on_failover: String,
-    /// How long sealing waits for a member that is heard.
+    /// How long a failover waits for a reachable member to seal (stop receiving WAL and report its
+    /// position).
     pub seal_patience: String,
-    /// How long a primary's disk may be silent.
+    /// How long a disk probe on the primary may go without succeeding.
     pub probe_limit: String,
     /// Sessions on a standby survive its promotion.
     pub keep_standby_sessions: bool,
-    /// This is a standby cluster: where the other cluster's primary is.
+    /// The address of the upstream primary, which makes this a standby cluster.
     pub standby_cluster: String,
-    /// When the cluster takes a base backup by itself.
+    /// The schedule for automatic base backups.
     pub backup_schedule: String,
-    /// PostgreSQL parameters of every member.
+    /// PostgreSQL parameters for all members.
     pub parameters: BTreeMap<String, toml::Value>,
 }
 

@@ -1,5 +1,6 @@
-//! The tables of the config file about what there is beside a running PostgreSQL: its first data, backups, programs,
-//! poolers, endpoints, the log. As in `file.rs`, nothing is checked here but the names of keys.
+//! The schema of the tables for bootstrap, backups, callbacks, PgBouncer, webhooks and logging.
+//!
+//! As in the rest of the schema, only the key names are checked here.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,17 +13,17 @@ use super::secret::Secret;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BootstrapTable {
-    /// More options of initdb.
+    /// Additional `initdb` options.
     pub initdb_options: Vec<String>,
-    /// A program that makes the first data in its place.
+    /// A command that creates the data directory instead of `initdb`.
     pub command: Vec<String>,
-    /// Files of SQL for the new cluster.
+    /// SQL files to run in the new cluster.
     pub post_sql: Vec<PathBuf>,
-    /// A program that runs after them.
+    /// A command to run after `post_sql`.
     pub post_command: Vec<String>,
-    /// After this a program is killed.
+    /// The timeout of a bootstrap command.
     pub time_limit: String,
-    /// The first data is a backup, up to a moment.
+    /// Bootstraps from a backup, with point-in-time recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<BootstrapRestoreTable>,
 }
@@ -31,33 +32,34 @@ pub struct BootstrapTable {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BootstrapRestoreTable {
-    /// The repository: an absolute path of a directory, or the URL of an object store.
+    /// The repository: an absolute directory path or an object store URL.
     pub repository: String,
-    /// File of the object store's options and credentials.
+    /// A file with the object store's options and credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
-    /// File of a private key that opens it.
+    /// A file with the private key for decryption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<PathBuf>,
-    /// Whose backups, by system identifier, where it holds those of several databases.
+    /// The system identifier, if the repository holds backups of several clusters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database: Option<u64>,
-    /// This one; none: the newest that was complete before the moment.
+    /// The backup to restore; defaults to the latest one completed before the recovery target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
-    /// Every commit until this moment. One of the four, or none: everything that was archived.
+    /// The recovery target time. At most one of `to`, `lsn`, `xid` and `name` may be set; without
+    /// any, all archived WAL is replayed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Every record until this position.
+    /// The recovery target LSN.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lsn: Option<String>,
-    /// Until this transaction.
+    /// The recovery target transaction id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xid: Option<u64>,
-    /// Until the restore point of this name.
+    /// The name of the restore point to recover to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// If WAL is missing before the target, stop there and give up the commits after the gap.
+    /// If WAL is missing before the target, stop at the gap and discard the commits after it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stop_at_gap: bool,
 }
@@ -79,37 +81,38 @@ impl Default for BootstrapTable {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BackupTable {
-    /// The repository: an absolute path of a directory, or the URL of an object store.
+    /// The repository: an absolute directory path or an object store URL.
     pub repository: String,
-    /// File of the object store's options and credentials.
+    /// A file with the object store's options and credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
-    /// Public keys that everything is encrypted for.
+    /// The public keys for which backups and WAL are encrypted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
-    /// Bandwidth of base backups to the repository, a second.
+    /// Bandwidth limit for uploading base backups, per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_rate: Option<String>,
-    /// Large files of base backups are stored in pieces of this size.
+    /// Large files in base backups are stored in chunks of this size.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub piece_size: Option<String>,
-    /// File of options and credentials with which scheduled verifications read; default `credentials`.
+    /// The options and credentials file for scheduled verifications; defaults to `credentials`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_credentials: Option<PathBuf>,
-    /// File of options and credentials with which scheduled prunings delete; default `credentials`.
+    /// The options and credentials file for scheduled pruning; defaults to `credentials`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prune_credentials: Option<PathBuf>,
-    /// File of a private key that opens what `recipients` encrypt.
+    /// A file with the private key for one of `recipients`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<PathBuf>,
-    /// How often the primary sends what was written since; 0: with its segment only.
+    /// Interval at which the primary uploads partial WAL segments; 0 archives only complete
+    /// segments.
     pub stream_interval: String,
-    /// How often the archive is looked at for holes; 0: never.
+    /// Interval at which the archive is checked for WAL gaps; 0 disables the check.
     pub audit_interval: String,
-    /// The program that PostgreSQL archives with; default `clusterd-backup` beside `clusterd`.
+    /// The binary used in `archive_command`; defaults to `clusterd-backup` next to `clusterd`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub binary: Option<PathBuf>,
-    /// Other repositories that are kept as copies of this one.
+    /// Mirrors of this repository.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyTable>,
 }
@@ -118,25 +121,25 @@ pub struct BackupTable {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CopyTable {
-    /// The other repository: an absolute path of a directory, or the URL of an object store.
+    /// The mirror: an absolute directory path or an object store URL.
     pub repository: String,
-    /// File of the object store's options and credentials.
+    /// A file with the object store's options and credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
-    /// How long after one copying the next begins.
+    /// The delay between the end of one synchronization and the start of the next.
     pub interval: String,
 }
 
-/// `[standby_cluster]`: the repository of the cluster that this one follows. It is only read.
+/// `[standby_cluster]`: the repository of the upstream cluster, which is only read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StandbyClusterTable {
-    /// An absolute path of a directory, or the URL of an object store.
+    /// An absolute directory path or an object store URL.
     pub repository: String,
-    /// File of the object store's options and credentials.
+    /// A file with the object store's options and credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
-    /// File of a private key that opens it.
+    /// A file with the private key for decryption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<PathBuf>,
 }
@@ -174,39 +177,39 @@ impl Default for BackupTable {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CallbacksTable {
-    /// PostgreSQL runs here now.
+    /// Runs after PostgreSQL has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_start: Option<CallbackTable>,
-    /// It does not any more.
+    /// Runs after PostgreSQL has stopped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_stop: Option<CallbackTable>,
-    /// It was restarted on purpose.
+    /// Runs after a planned restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_restart: Option<CallbackTable>,
-    /// It has another role.
+    /// Runs after a role change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_role_change: Option<CallbackTable>,
-    /// It has read its configuration again.
+    /// Runs after a configuration reload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_reload: Option<CallbackTable>,
-    /// The new primary lets clients in.
+    /// Runs when a new primary starts accepting clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub post_activate: Option<CallbackTable>,
-    /// Before it is stopped on purpose.
+    /// Runs before a planned stop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before_stop: Option<CallbackTable>,
-    /// Before it is promoted in another member's place, which the program may refuse.
+    /// Runs before this member is promoted to replace another primary, and can veto the promotion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pre_promote: Option<CallbackTable>,
 }
 
-/// One of them.
+/// The table of one callback.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CallbackTable {
-    /// The program and the arguments that come before clusterd's.
+    /// The executable, and the arguments that precede those added by clusterd.
     pub command: Vec<String>,
-    /// After this it is killed; absent: the default of its kind.
+    /// After this time the command is killed. The default depends on the callback.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_limit: Option<String>,
 }
@@ -215,24 +218,25 @@ pub struct CallbackTable {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PgbouncerTable {
-    /// `host:port` of each.
+    /// The `host:port` of each instance.
     pub addresses: Vec<String>,
-    /// One of its `admin_users`.
+    /// A user listed in PgBouncer's `admin_users`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// That user's password.
+    /// The password of `user`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password: Option<Secret>,
-    /// The same, in a file.
+    /// A file containing `password`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,
-    /// `host:port` of the one on this host.
+    /// The `host:port` of the instance on this host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub local: Option<String>,
-    /// A file that its configuration includes, and that says where the primary is.
+    /// A file, included by the local instance's configuration, in which clusterd writes the
+    /// primary's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub include_file: Option<PathBuf>,
-    /// How long a switchover waits for them.
+    /// How long a switchover waits for the instances to pause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_limit: Option<String>,
 }
@@ -241,20 +245,20 @@ pub struct PgbouncerTable {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WebhookTable {
-    /// What it is called in the log.
+    /// The name used in the log.
     pub name: String,
     /// `json`, `pagerduty` or `opsgenie`.
     pub format: String,
-    /// Where to; the two services have one of their own.
+    /// The endpoint URL; optional for PagerDuty and Opsgenie.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// The service's key; of `json` a bearer token.
+    /// The service's API key, or a bearer token for the `json` format.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<Secret>,
-    /// The same, in a file.
+    /// A file containing `key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
-    /// Events at least as grave as `info`, `warning` or `critical`.
+    /// The minimum severity of the events to send: `info`, `warning` or `critical`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub least: Option<String>,
 }
@@ -265,14 +269,14 @@ pub struct WebhookTable {
 pub struct LogTable {
     /// `text` or `json`.
     pub format: String,
-    /// `error`, `warn`, `info`, `debug`, `trace`, or directives.
+    /// `error`, `warn`, `info`, `debug`, `trace`, or filter directives.
     pub level: String,
-    /// Directory of files, one a day, that have every line, too.
+    /// A directory to which the log is also written, in daily files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<PathBuf>,
-    /// So many of them are kept.
+    /// The number of daily files to keep.
     pub keep: u32,
-    /// What every line has beside member and epoch.
+    /// Fields added to every line, in addition to the member and epoch.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, toml::Value>,
 }

@@ -1,14 +1,14 @@
-//! This member's config file: read once, checked as a whole, then immutable.
+//! This member's configuration file, which is read and validated once and then immutable.
 //!
-//! `file.rs` and `file_beside.rs` are the TOML as written, `read.rs` reads it, `validate.rs` turns it into [`Config`] and lists every problem
-//! at once. Nothing is opened, started or created before that. What the whole cluster shares and
-//! changes at run time is not here but in `cluster_core::model::Settings`; the table `[settings]`
-//! only says what a cluster is formed with.
+//! `file` and `file_tables` define the TOML schema, `read` loads it, and `validate` converts it to
+//! [`Config`], reporting all problems at once. The daemon starts and creates nothing before that.
+//! Cluster-wide settings that can change at run time are in `cluster_core::model::Settings`; the
+//! `[settings]` table only provides their initial values.
 //!
-//! Secrets come from the file itself, from a file it names, or from the environment, which wins:
+//! A secret can be given inline, in a separate file, or in the environment, which takes precedence:
 //! `CLUSTERD_CLUSTER_SECRET`, `CLUSTERD_ADMIN_TOKEN`, `CLUSTERD_SUPERUSER_PASSWORD`,
 //! `CLUSTERD_REPLICATION_PASSWORD`, `CLUSTERD_REWIND_PASSWORD`, `CLUSTERD_APP_PASSWORD`.
-//! `CLUSTERD_ACCEPT_NO_FAILOVER=1` is the key of that name.
+//! `CLUSTERD_ACCEPT_NO_FAILOVER=1` sets `accept_no_failover`.
 
 mod beside;
 pub mod file;
@@ -34,96 +34,97 @@ use ipnet::IpNet;
 
 pub use beside::{
     BackupConfig, CallbackProgram, CopyConfig, ExternalArchiver, LocalPgbouncer, PgbouncerConfig,
-    ReadRepository, WebhookConfig, WebhookFormat,
+    ReadRepository, Severity, WebhookConfig, WebhookFormat,
 };
 use file::File;
 pub use secret::Secret;
 
 use crate::tls::Tls;
 
-/// Looks a variable of the environment up.
+/// Looks up an environment variable.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Everything this member was told, checked.
+/// This member's validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Name of the cluster.
     pub cluster: ClusterName,
     /// This member's name.
     pub name: MemberName,
-    /// Whether it has a PostgreSQL.
+    /// Whether this member runs PostgreSQL or is a witness.
     pub kind: MemberKind,
     /// Directory of the daemon's own durable state. Absolute, never inside PGDATA.
     pub state_dir: PathBuf,
-    /// The first members, sorted by name, this one included.
+    /// The initial members, including this one, sorted by name.
     pub members: Vec<ListedMember>,
-    /// A group of two voters is accepted.
+    /// Allows a cluster with only two voters, which cannot fail over.
     pub accept_no_failover: bool,
     /// Raft's timers use this preset if it is faster than the cluster's.
     pub raft_preset: Option<Preset>,
-    /// Where this member listens.
+    /// Listen addresses.
     pub listen: Listen,
-    /// Headers of every answer over HTTP.
+    /// Headers added to every HTTP response.
     pub http_headers: HeaderMap,
-    /// Where others reach this member.
+    /// The addresses at which others reach this member.
     pub advertise: Addresses,
     /// Secrets and certificates.
     pub security: Security,
-    /// None on a witness.
+    /// This member's PostgreSQL; `None` on a witness.
     pub postgres: Option<PostgresConfig>,
-    /// What the first data of a new cluster is made of.
+    /// How a new cluster is bootstrapped.
     pub bootstrap: BootstrapConfig,
-    /// The dead-man's switch.
+    /// The guard process, which fences PostgreSQL when the lease expires.
     pub guard: GuardConfig,
     /// Backups and archived WAL.
     pub backup: Option<BackupConfig>,
-    /// The repository of the cluster that this one follows.
+    /// The repository of the upstream cluster, for a standby cluster.
     pub followed: Option<ReadRepository>,
-    /// Programs that are told what happens to PostgreSQL here, by the callback's name.
+    /// The callback commands, by callback name.
     pub callbacks: BTreeMap<&'static str, CallbackProgram>,
-    /// PgBouncers that are paused around a switchover.
+    /// The PgBouncer instances that are paused during a switchover.
     pub pgbouncer: Option<PgbouncerConfig>,
-    /// Endpoints that events are sent to while this member leads.
+    /// HTTP endpoints that receive events while this member is the Raft leader.
     pub webhooks: Vec<WebhookConfig>,
-    /// What an operator says about this member.
+    /// This member's tags.
     pub tags: Tags,
     /// Logging.
     pub log: LogConfig,
-    /// What a cluster is formed with; the applied state rules afterwards.
+    /// The initial cluster settings. Once the cluster has formed, the replicated settings apply.
     pub settings: Settings,
     /// The file with every default filled in, for `--dump-config`.
     effective: File,
 }
 
-/// What the first data of a new cluster is made of, beside locale, encoding and segment size.
+/// How a new cluster is bootstrapped. Locale, encoding and WAL segment size are in
+/// [`PostgresConfig`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapConfig {
-    /// More options of initdb.
+    /// Additional `initdb` options.
     pub initdb_options: Vec<String>,
-    /// A program in the place of initdb; empty: initdb.
+    /// A command that replaces `initdb`, if not empty.
     pub command: Vec<String>,
-    /// Files of SQL for the new cluster.
+    /// SQL files to run in the new cluster.
     pub post_sql: Vec<PathBuf>,
-    /// A program that runs after them; empty: none.
+    /// A command to run after `post_sql`, if not empty.
     pub post_command: Vec<String>,
-    /// After this a program is killed.
+    /// The timeout of a bootstrap command.
     pub time_limit: Duration,
-    /// Arguments of `clusterd-backup` that make it of a backup; empty: another way.
+    /// The `clusterd-backup` command line that bootstraps from a backup, if not empty.
     pub restore: Vec<String>,
 }
 
-/// One first member.
+/// An initial member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedMember {
-    /// Its name.
+    /// The member's name.
     pub name: MemberName,
-    /// Whether it has a PostgreSQL.
+    /// Whether the member runs PostgreSQL or is a witness.
     pub kind: MemberKind,
-    /// Its gRPC address, `host:port`.
+    /// The member's gRPC address, `host:port`.
     pub peer: String,
 }
 
-/// Where this member listens.
+/// Listen addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listen {
     /// gRPC: Raft, peers, admin, discovery.
@@ -135,22 +136,22 @@ pub struct Listen {
 /// Secrets and certificates.
 #[derive(Clone, Debug)]
 pub struct Security {
-    /// Shared by all members, in every handshake.
+    /// The secret with which members authenticate each other.
     pub cluster_secret: Secret,
-    /// Needed by every verb that changes anything; none = those verbs are refused.
+    /// The token required for operations that change the cluster. Without one, they are rejected.
     pub admin_token: Option<Secret>,
-    /// Both listeners, when configured.
+    /// TLS configuration for both listeners.
     pub tls: Option<Tls>,
-    /// From where anything may be changed; empty: from everywhere.
+    /// The networks from which changes are allowed; empty allows all.
     pub write_allowlist: Vec<IpNet>,
 }
 
-/// A role of the database with its password.
+/// A database role and its password.
 #[derive(Clone, Debug)]
 pub struct RoleConfig {
-    /// Its name.
+    /// The role name.
     pub name: String,
-    /// Its password.
+    /// The role's password.
     pub password: Secret,
 }
 
@@ -163,10 +164,10 @@ pub struct AppConfig {
     pub owner: RoleConfig,
 }
 
-/// Encryption of replication and rewind connections: libpq's own words.
+/// TLS options for replication and rewind connections, as libpq parameters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationTls {
-    /// `sslmode`; none leaves libpq's default.
+    /// `sslmode`; `None` uses libpq's default.
     pub sslmode: Option<String>,
     /// `sslcert`.
     pub certificate: Option<PathBuf>,
@@ -174,14 +175,14 @@ pub struct ReplicationTls {
     pub key: Option<PathBuf>,
     /// `sslrootcert`.
     pub authority: Option<PathBuf>,
-    /// Other parameters of a connection string; they win over clusterd's own.
+    /// Additional connection parameters, which override clusterd's own.
     pub more: BTreeMap<String, String>,
 }
 
-/// The PostgreSQL of this member.
+/// This member's PostgreSQL.
 #[derive(Clone, Debug)]
 pub struct PostgresConfig {
-    /// Directory of the programs.
+    /// Directory of the PostgreSQL binaries.
     pub bin_dir: PathBuf,
     /// PGDATA.
     pub data_dir: PathBuf,
@@ -195,65 +196,65 @@ pub struct PostgresConfig {
     pub port: u16,
     /// Operating system user.
     pub os_user: String,
-    /// Superuser of the database.
+    /// The database superuser.
     pub superuser: String,
-    /// Its password over TCP.
+    /// The superuser's password for TCP connections.
     pub superuser_password: Option<Secret>,
-    /// Role that standbys stream with.
+    /// The role used for streaming replication.
     pub replication: RoleConfig,
     /// Role that pg_rewind connects with.
     pub rewind: RoleConfig,
-    /// Created at bootstrap.
+    /// The application database created at bootstrap.
     pub app: Option<AppConfig>,
     /// `--locale` of a new cluster.
     pub locale: String,
     /// `--encoding` of a new cluster.
     pub encoding: String,
-    /// `--wal-segsize` of a new cluster. Unit: MiB.
+    /// `--wal-segsize` of a new cluster, in MiB.
     pub wal_segment_mb: u32,
     /// Lines of `pg_hba.conf` for clients.
     pub hba: Vec<String>,
-    /// The operator's own archiver.
+    /// The operator's own `archive_command` and `restore_command`.
     pub archiver: ExternalArchiver,
-    /// This member's own parameters.
+    /// PostgreSQL parameters for this member only.
     pub parameters: BTreeMap<String, String>,
-    /// Encryption between members.
+    /// TLS options for connections between members.
     pub replication_tls: ReplicationTls,
-    /// A clone may replace the old copy before it is complete.
+    /// Allows a clone to remove the old data directory before the new one is complete.
     pub clone_in_place: bool,
-    /// Space for WAL set aside before a rewind. Unit: bytes.
+    /// Disk space limit for the divergent WAL saved before a rewind, in bytes.
     pub divergent_wal_cap_bytes: u64,
-    /// Bandwidth of a clone. Unit: kB (1024 bytes) a second.
+    /// Bandwidth limit of a clone, in KiB per second.
     pub clone_rate_kb: Option<u32>,
-    /// What the source of a clone compresses with on the way.
+    /// The server-side compression method for transferring a clone.
     pub clone_compression: Option<String>,
-    /// A program that makes a new copy before a server is asked for one; empty: none.
+    /// A command that is tried before `pg_basebackup` to create a standby, if not empty.
     pub clone_command: Vec<String>,
-    /// A new copy is made of the repository first.
+    /// Whether to try the backup repository first when creating a standby.
     pub clone_from_backup: bool,
-    /// More options of pg_basebackup.
+    /// Additional `pg_basebackup` options.
     pub clone_options: Vec<String>,
-    /// Other directories for tablespaces of a copy: theirs, ours.
+    /// Maps tablespace directories on the clone source to directories on this member.
     pub tablespace_map: BTreeMap<PathBuf, PathBuf>,
 }
 
 /// Who starts the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GuardStarter {
-    /// The daemon, in a session of its own, when nobody answers on the socket.
+    /// The daemon starts it in a new session if nothing is listening on the socket.
     Daemon,
     /// A service manager; the daemon waits for it.
     Service,
 }
 
-/// Where the guard gets its control group from.
+/// Where the guard creates its cgroup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CgroupConfig {
-    /// Below its own group if that works, else none.
+    /// Under the guard's own cgroup if possible, otherwise none.
     Auto,
-    /// Never.
+    /// Do not use a cgroup.
     None,
-    /// Below this directory.
+    /// Under this directory.
     Below(PathBuf),
 }
 
@@ -267,85 +268,85 @@ impl fmt::Display for CgroupConfig {
     }
 }
 
-/// The dead-man's switch.
+/// The guard process, which fences PostgreSQL when the lease expires.
 #[derive(Clone, Debug)]
 pub struct GuardConfig {
-    /// Who starts it.
+    /// Who starts the guard.
     pub started_by: GuardStarter,
-    /// The program; none = `clusterd-guard` beside this program.
+    /// The guard binary; defaults to `clusterd-guard` next to the running executable.
     pub binary: Option<PathBuf>,
-    /// Its socket.
+    /// The guard's socket.
     pub socket: PathBuf,
-    /// Its control group; `Display` gives the guard's own argument.
+    /// The guard's cgroup. `Display` produces the guard's command-line argument.
     pub cgroup: CgroupConfig,
-    /// SCHED_FIFO priority, 1 to 99; 0 asks for none.
+    /// The `SCHED_FIFO` priority, 1 to 99; 0 disables real-time scheduling.
     pub realtime_priority: u8,
     /// Watchdog device.
     pub watchdog: Option<PathBuf>,
-    /// Timeout given to the device; zero leaves the device's own.
+    /// The timeout set on the watchdog device; zero keeps the device's default.
     pub watchdog_timeout: Duration,
 }
 
-/// How lines are written.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 /// Logging.
 #[derive(Clone, Debug)]
 pub struct LogConfig {
-    /// How lines are written.
+    /// The format of log lines.
     pub format: LogFormat,
-    /// A level, or directives (`info,clusterd::raft=debug`).
+    /// A level or filter directives (`info,clusterd::raft=debug`).
     pub level: String,
-    /// Directory of files, one a day, that have every line, too.
+    /// A directory to which the log is also written, in daily files.
     pub directory: Option<PathBuf>,
-    /// So many of them are kept.
+    /// The number of daily files to keep.
     pub keep: u32,
-    /// What every line has beside member and epoch.
+    /// Fields added to every line, in addition to the member and epoch.
     pub fields: BTreeMap<String, String>,
 }
 
-/// Why there is no config.
+/// The configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file could not be read.
     #[error("could not read {path}")]
     Read {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// Not TOML, an unknown key, or a value of another type.
+    /// Invalid TOML, an unknown key or a value of the wrong type.
     #[error("{path}: {message}")]
     Syntax {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Line, column and what is wrong.
+        /// The parser's message, with line and column.
         message: String,
     },
-    /// It reads, but will not do.
-    #[error("{path} will not do:\n  {}", problems.join("\n  "))]
+    /// The file was parsed but failed validation.
+    #[error("invalid configuration in {path}:\n  {}", problems.join("\n  "))]
     Invalid {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Every problem, as `key: what is wrong (what would do)`.
+        /// All problems, each as `key: problem (hint)`.
         problems: Vec<String>,
     },
 }
 
 impl Config {
-    /// Reads and checks a file, or every file of a folder that ends in `.toml`, in the order of their names: what is
-    /// said later wins.
+    /// Loads and validates a file, or all `.toml` files of a directory in name order, with later
+    /// files overriding earlier ones.
     ///
     /// # Errors
-    /// The file cannot be read or will not do; every problem is listed.
+    /// A file could not be read or is invalid. All validation problems are listed.
     pub fn load(path: &Path, environment: Environment<'_>) -> Result<Self, Error> {
         let (file, mut problems) = read::file(path)?;
         match validate::check(file, environment) {
@@ -364,13 +365,13 @@ impl Config {
         }
     }
 
-    /// The file with every default filled in and every secret masked, as TOML.
+    /// Returns the configuration as TOML, with defaults filled in and secrets masked.
     pub fn dump(&self) -> String {
         toml::to_string_pretty(&self.effective)
-            .unwrap_or_else(|error| format!("# could not be written: {error}\n"))
+            .unwrap_or_else(|error| format!("# could not serialize the configuration: {error}\n"))
     }
 
-    /// Every text in it that must not be shown: secrets, and parameters that may hold one.
+    /// Returns all values to redact: secrets, and parameters that may contain one.
     pub fn secrets(&self) -> Vec<String> {
         let security = &self.security;
         let mut secrets: Vec<&str> = vec![security.cluster_secret.expose()];
@@ -380,7 +381,7 @@ impl Config {
         let pgbouncer = self.pgbouncer.as_ref();
         secrets.extend(
             pgbouncer
-                .and_then(|it| it.password.as_ref())
+                .and_then(|pgbouncer| pgbouncer.password.as_ref())
                 .map(Secret::expose),
         );
         if let Some(postgres) = &self.postgres {
@@ -400,30 +401,30 @@ impl Config {
                     .map(Secret::expose)
                     .filter(|text| text.len() >= 8),
             );
-            let may_hold_one = |name: &str| {
-                let words = ["_command", "conninfo", "passphrase", "password"];
-                words.iter().any(|word| name.contains(word))
+            let may_contain_secret = |name: &str| {
+                let markers = ["_command", "conninfo", "passphrase", "password"];
+                markers.iter().any(|marker| name.contains(marker))
             };
             let values = postgres.parameters.iter();
             secrets.extend(
                 values
-                    .filter(|(name, value)| may_hold_one(name) && value.len() >= 8)
+                    .filter(|(name, value)| may_contain_secret(name) && value.len() >= 8)
                     .map(|(_, value)| value.as_str()),
             );
         }
         secrets.iter().map(|text| text.trim().to_owned()).collect()
     }
 
-    /// This member's own entry of the list.
+    /// Returns this member's entry in `members`.
     pub fn own_entry(&self) -> &ListedMember {
         self.members
             .iter()
             .find(|member| member.name == self.name)
-            .expect("validate refuses a list without this member")
+            .expect("validation ensures that the member list includes this member")
     }
 }
 
-/// The process's own environment.
+/// Looks up a variable in the process environment.
 pub fn process_environment(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }

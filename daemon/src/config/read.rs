@@ -1,4 +1,5 @@
-//! Reads the config: one file, or a folder of files that are put together; and says which other files it names.
+//! Reads the configuration from a file or a directory of files, and lists the files that it
+//! references.
 
 use std::path::{Path, PathBuf};
 
@@ -7,33 +8,33 @@ use toml::{Table, Value};
 use super::file::File;
 use super::{Config, Error, validate};
 
-/// The config as written, and what is wrong with the files themselves.
+/// Returns the unvalidated configuration and any problems with the permissions of its files.
 ///
 /// # Errors
-/// A file cannot be read, is no TOML, or has an unknown key.
+/// A file could not be read, is not valid TOML or has an unknown key.
 pub(super) fn file(path: &Path) -> Result<(File, Vec<String>), Error> {
-    let places = if path.is_dir() {
+    let files = if path.is_dir() {
         files_of(path)?
     } else {
         vec![path.to_owned()]
     };
-    let (mut whole, mut problems) = (Table::new(), Vec::new());
-    for place in &places {
-        let text = std::fs::read_to_string(place).map_err(reading(place))?;
-        let file: File = parse(place, &text)?;
+    let (mut merged, mut problems) = (Table::new(), Vec::new());
+    for file_path in &files {
+        let text = std::fs::read_to_string(file_path).map_err(reading(file_path))?;
+        let file: File = parse(file_path, &text)?;
         if file.holds_secrets() {
-            let what = match places.len() {
+            let label = match files.len() {
                 1 => "(this file)".to_owned(),
-                _ => place.display().to_string(),
+                _ => file_path.display().to_string(),
             };
-            problems.extend(validate::too_open(place).map(|why| format!("{what}: {why}")));
+            problems.extend(validate::too_open(file_path).map(|problem| format!("{label}: {problem}")));
         }
-        if places.len() == 1 {
+        if files.len() == 1 {
             return Ok((file, problems));
         }
-        merge(&mut whole, parse(place, &text)?);
+        merge(&mut merged, parse(file_path, &text)?);
     }
-    let file = whole
+    let file = merged
         .try_into()
         .map_err(|error: toml::de::Error| Error::Syntax {
             path: path.to_owned(),
@@ -42,19 +43,19 @@ pub(super) fn file(path: &Path) -> Result<(File, Vec<String>), Error> {
     Ok((file, problems))
 }
 
-fn files_of(folder: &Path) -> Result<Vec<PathBuf>, Error> {
-    let entries = std::fs::read_dir(folder).map_err(reading(folder))?;
+fn files_of(directory: &Path) -> Result<Vec<PathBuf>, Error> {
+    let entries = std::fs::read_dir(directory).map_err(reading(directory))?;
     let mut files: Vec<PathBuf> = entries
         .flatten()
         .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|end| end == "toml"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
         .collect();
     files.sort();
     match files.is_empty() {
         false => Ok(files),
         true => Err(Error::Invalid {
-            path: folder.to_owned(),
-            problems: vec!["the folder holds no file whose name ends in .toml".to_owned()],
+            path: directory.to_owned(),
+            problems: vec!["the directory contains no .toml file".to_owned()],
         }),
     }
 }
@@ -73,18 +74,19 @@ fn parse<T: serde::de::DeserializeOwned>(path: &Path, text: &str) -> Result<T, E
     })
 }
 
-/// Tables are put together key by key; any other value, a list too, takes the place of the one before.
+/// Merges tables key by key. Any other value, including an array, replaces the earlier one.
 fn merge(into: &mut Table, more: Table) {
     for (key, value) in more {
         match (into.get_mut(&key), value) {
-            (Some(Value::Table(known)), Value::Table(more)) => merge(known, more),
+            (Some(Value::Table(existing)), Value::Table(more)) => merge(existing, more),
             (_, value) => drop(into.insert(key, value)),
         }
     }
 }
 
 impl Config {
-    /// Every file that this config was made of, when it was read from `path`: itself, secrets, certificates.
+    /// Returns all files that this configuration, loaded from `path`, depends on, including secrets
+    /// and certificates.
     pub fn sources(&self, path: &Path) -> Vec<PathBuf> {
         let file = &self.effective;
         let security = &file.security;

@@ -1,23 +1,24 @@
-//! A text that must never be printed: passwords, the cluster's secret, the admin token.
+//! A string that must never be printed, such as a password or token.
 
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What is shown instead of a secret.
+/// The placeholder shown instead of a secret.
 pub const MASK: &str = "***";
 
-/// A secret text. `Debug` and serialising print the mask; only [`Secret::expose`] gives the text.
+/// A secret string. `Debug` and `Serialize` print [`MASK`]; only [`Secret::expose`] returns the
+/// value.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps a text.
+    /// Wraps a string.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// The text itself, for the one place that must use it.
+    /// Returns the secret value.
     pub fn expose(&self) -> &str {
         &self.0
     }

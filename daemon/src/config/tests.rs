@@ -1,5 +1,5 @@
-//! The config as an operator meets it: good files load, bad ones say everything that is wrong, the
-//! sample is complete.
+//! Tests that valid files load, invalid files report every problem, and the sample file is
+//! complete.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,23 +10,23 @@ use super::*;
 
 const NO_ENVIRONMENT: Environment<'static> = &|_| None;
 
-/// A directory with programs, secrets and a config file in it.
+/// A temporary directory with stub binaries, secrets and a configuration file.
 struct Place {
     dir: tempfile::TempDir,
 }
 
 impl Place {
     fn new() -> Self {
-        let place = Self {
+        let fixture = Self {
             dir: tempfile::tempdir().expect("temporary directory"),
         };
-        fs::create_dir(place.path("bin")).expect("created");
+        fs::create_dir(fixture.path("bin")).expect("created");
         for program in super::PROGRAMS {
-            fs::write(place.path("bin").join(program), "").expect("written");
+            fs::write(fixture.path("bin").join(program), "").expect("written");
         }
-        place.private("secret", "a-long-enough-secret\n");
-        place.private("password", "pass word\n");
-        place
+        fixture.private("secret", "a-long-enough-secret\n");
+        fixture.private("password", "pass word\n");
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -38,7 +38,7 @@ impl Place {
         fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o600)).expect("chmod");
     }
 
-    /// A file that will do, with `HERE` as this directory.
+    /// Returns a valid configuration, with `HERE` replaced by this directory.
     fn good(&self) -> String {
         GOOD.replace("HERE", &self.dir.path().display().to_string())
     }
@@ -85,16 +85,16 @@ kind = "witness"
 peer = "127.0.0.3:8009"
 "#;
 
-fn assert_has(problems: &[String], key: &str, words: &str) {
+fn assert_has(problems: &[String], key: &str, fragment: &str) {
     assert!(
         problems
             .iter()
-            .any(|p| p.starts_with(&format!("{key}: ")) && p.contains(words)),
-        "no `{key}: …{words}…` in {problems:#?}"
+            .any(|p| p.starts_with(&format!("{key}: ")) && p.contains(fragment)),
+        "no `{key}: …{fragment}…` in {problems:#?}"
     );
 }
 
-/// Only root may name another user to run PostgreSQL as.
+/// Removes `os_user` unless running as root, because only root may run PostgreSQL as another user.
 fn as_this_user(text: String) -> String {
     if nix::unistd::Uid::effective().is_root() {
         text
@@ -105,9 +105,9 @@ fn as_this_user(text: String) -> String {
 
 #[test]
 fn a_good_file_loads_with_its_defaults() {
-    let place = Place::new();
-    let config = place
-        .load(&as_this_user(place.good()), NO_ENVIRONMENT)
+    let fixture = Place::new();
+    let config = fixture
+        .load(&as_this_user(fixture.good()), NO_ENVIRONMENT)
         .expect("loads");
     assert_eq!(config.cluster.as_str(), "main");
     let names: Vec<&str> = config.members.iter().map(|m| m.name.as_str()).collect();
@@ -125,13 +125,13 @@ fn a_good_file_loads_with_its_defaults() {
     assert_eq!(postgres.wal_segment_mb, 4);
     assert_eq!(postgres.parameters["jit"], "off");
     assert_eq!(postgres.parameters["max_connections"], "50");
-    assert_eq!(config.guard.socket, place.path("state").join("guard.sock"));
+    assert_eq!(config.guard.socket, fixture.path("state").join("guard.sock"));
 }
 
 #[test]
 fn every_problem_is_reported_at_once() {
-    let place = Place::new();
-    let bad = place
+    let fixture = Place::new();
+    let bad = fixture
         .good()
         .replace("cluster = \"main\"", "cluster = \"Main!\"")
         .replace(
@@ -140,20 +140,20 @@ fn every_problem_is_reported_at_once() {
         )
         .replace("HERE/data", "data")
         .replace(
-            &format!("data_dir = \"{}/data\"", place.dir.path().display()),
+            &format!("data_dir = \"{}/data\"", fixture.dir.path().display()),
             "data_dir = \"data\"",
         )
         .replace("max_connections = 50", "primary_conninfo = \"host=x\"")
         .replace("127.0.0.2:8009", "127.0.0.2");
     let text = format!("preset = \"quick\"\n{bad}\n[log]\nlevel = \"a=b=c\"\nformat = \"xml\"\n");
-    let problems = place.problems(&text);
+    let problems = fixture.problems(&text);
     assert_has(&problems, "cluster", "not a valid cluster name");
     assert_has(&problems, "preset", "fast, lan or wan");
-    assert_has(&problems, "postgres.port", "also that of listen.http");
+    assert_has(&problems, "postgres.port", "already used by listen.http");
     assert_has(&problems, "postgres.clone_methods", "repository");
     assert_has(&problems, "postgres.clone_compression", "rar");
     assert_has(&problems, "postgres.tablespace_map", "relative");
-    assert_has(&problems, "postgres.encoding", "no server encoding");
+    assert_has(&problems, "postgres.encoding", "not a server encoding");
     assert_has(&problems, "postgres.wal_segment_size", "power of two");
     assert_has(&problems, "postgres.hba[0]", "pg_hba.conf");
     assert_has(&problems, "postgres.data_dir", "relative");
@@ -171,16 +171,16 @@ fn every_problem_is_reported_at_once() {
 fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
     use cluster_core::model::settings::Mode;
 
-    let place = Place::new();
+    let fixture = Place::new();
     let with = |settings: &str, tags: &str| {
-        let text = as_this_user(place.good());
+        let text = as_this_user(fixture.good());
         format!("{text}\n[tags]\n{tags}\n[settings]\n{settings}")
     };
     let good = with(
         "mode = \"strict\"\nk = 1\nk_min = 1\n[settings.zones]\nn1 = \"east\"\nn2 = \"west\"",
         "nosync = false\nsync_priority = 7",
     );
-    let config = place.load(&good, NO_ENVIRONMENT).expect("loads");
+    let config = fixture.load(&good, NO_ENVIRONMENT).expect("loads");
     assert_eq!(config.settings.mode, Mode::Strict);
     assert_eq!((config.settings.k, config.settings.k_min), (1, 1));
     let zones: Vec<_> = config.settings.zones.iter().collect();
@@ -189,20 +189,20 @@ fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
         r#"[(MemberName("n1"), "east"), (MemberName("n2"), "west")]"#
     );
     assert_eq!(config.tags.sync_priority(), 7);
-    let dumped = place.load(&config.dump(), NO_ENVIRONMENT).expect("loads");
+    let dumped = fixture.load(&config.dump(), NO_ENVIRONMENT).expect("loads");
     assert_eq!(dumped.settings, config.settings);
 
     let bad = with(
         "mode = \"quorum\"\nk = 0\nk_min = 0\n[settings.zones]\nn9 = \"east\"\nn1 = 3\nn2 = \" \"",
         "nosync = true\nsync_priority = 7\nnofailover = true\nfailover_priority = 2",
     );
-    let problems = place.problems(&bad);
+    let problems = fixture.problems(&bad);
     assert_has(&problems, "settings.mode", "sync, strict or async");
     assert_has(&problems, "settings.k", "at least 1");
     assert_has(&problems, "settings.k_min", "at least 1");
     assert_has(&problems, "settings.zones", "no member n9");
     assert_has(&problems, "settings.zones", "n2 has no name");
-    assert_has(&problems, "settings.zones.n1", "not a text");
+    assert_has(&problems, "settings.zones.n1", "expected a string");
     assert_has(&problems, "tags.sync_priority", "contradicts nosync");
     assert_has(
         &problems,
@@ -210,7 +210,7 @@ fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
         "contradicts nofailover",
     );
     let too_strict = with("mode = \"strict\"\nk = 9\nk_min = 2", "");
-    let problems = place.problems(&too_strict);
+    let problems = fixture.problems(&too_strict);
     assert_has(&problems, "settings.k", "at most 8");
     assert_has(
         &problems,
@@ -221,9 +221,9 @@ fn who_confirms_commits_in_a_new_cluster_is_read_and_checked_as_a_whole() {
 
 #[test]
 fn an_unknown_key_is_refused_with_its_line() {
-    let place = Place::new();
-    let text = place.good().replace("state_dir", "state_dri");
-    match place.load(&text, NO_ENVIRONMENT) {
+    let fixture = Place::new();
+    let text = fixture.good().replace("state_dir", "state_dri");
+    match fixture.load(&text, NO_ENVIRONMENT) {
         Err(Error::Syntax { message, .. }) => {
             assert!(
                 message.contains("state_dri") && message.contains("line 4"),
@@ -236,17 +236,17 @@ fn an_unknown_key_is_refused_with_its_line() {
 
 #[test]
 fn two_voters_are_refused_until_it_is_accepted() {
-    let place = Place::new();
-    let text = as_this_user(place.good());
+    let fixture = Place::new();
+    let text = as_this_user(fixture.good());
     let two = text
         .split("[[members]]\nname = \"w\"")
         .next()
         .expect("a first part");
-    assert_has(&place.problems(two), "members", "two voters");
+    assert_has(&fixture.problems(two), "members", "two voters");
     let accept: Environment<'_> =
         &|name| (name == "CLUSTERD_ACCEPT_NO_FAILOVER").then(|| "1".to_owned());
     assert!(
-        place
+        fixture
             .load(two, accept)
             .expect("accepted")
             .accept_no_failover
@@ -255,35 +255,35 @@ fn two_voters_are_refused_until_it_is_accepted() {
 
 #[test]
 fn a_secret_is_what_an_editor_has_not_added() {
-    let place = Place::new();
-    place.private("secret", "\u{feff}a-long-enough-secret\r\n");
-    let config = place.load(&place.good(), NO_ENVIRONMENT).expect("good");
+    let fixture = Place::new();
+    fixture.private("secret", "\u{feff}a-long-enough-secret\r\n");
+    let config = fixture.load(&fixture.good(), NO_ENVIRONMENT).expect("good");
     let secret = config.security.cluster_secret;
     assert_eq!(secret.expose(), "a-long-enough-secret");
 }
 
 #[test]
 fn a_secret_file_open_to_all_is_refused() {
-    let place = Place::new();
-    fs::set_permissions(place.path("secret"), fs::Permissions::from_mode(0o644)).expect("chmod");
-    let problems = place.problems(&place.good());
+    let fixture = Place::new();
+    fs::set_permissions(fixture.path("secret"), fs::Permissions::from_mode(0o644)).expect("chmod");
+    let problems = fixture.problems(&fixture.good());
     assert_has(
         &problems,
         "security.cluster_secret_file",
-        "open to every user, mode 0644",
+        "accessible to all users, mode 0644",
     );
 }
 
 #[test]
 fn the_environment_wins_and_no_secret_is_ever_shown() {
-    let place = Place::new();
+    let fixture = Place::new();
     let environment: Environment<'_> = &|name| match name {
         "CLUSTERD_REPLICATION_PASSWORD" => Some("from-the-environment".to_owned()),
         "CLUSTERD_ADMIN_TOKEN" => Some("token-of-sixteen-chars".to_owned()),
         _ => None,
     };
-    let config = place
-        .load(&as_this_user(place.good()), environment)
+    let config = fixture
+        .load(&as_this_user(fixture.good()), environment)
         .expect("loads");
     let postgres = config.postgres.as_ref().expect("a database");
     assert_eq!(
@@ -308,11 +308,11 @@ fn the_environment_wins_and_no_secret_is_ever_shown() {
 
 #[test]
 fn a_dump_is_a_config_file_again() {
-    let place = Place::new();
-    let config = place
-        .load(&as_this_user(place.good()), NO_ENVIRONMENT)
+    let fixture = Place::new();
+    let config = fixture
+        .load(&as_this_user(fixture.good()), NO_ENVIRONMENT)
         .expect("loads");
-    let again = place
+    let again = fixture
         .load(&config.dump(), NO_ENVIRONMENT)
         .expect("loads again");
     assert_eq!(again.dump(), config.dump());
@@ -320,25 +320,25 @@ fn a_dump_is_a_config_file_again() {
 
 #[test]
 fn a_witness_has_no_postgresql() {
-    let place = Place::new();
-    let text = place.good().replace(
+    let fixture = Place::new();
+    let text = fixture.good().replace(
         "name = \"n1\"\nstate",
         "name = \"w\"\nkind = \"witness\"\nstate",
     );
     assert_has(
-        &place.problems(&text),
+        &fixture.problems(&text),
         "postgres",
         "a witness has no PostgreSQL",
     );
     let before = text.split("[postgres]").next().expect("a first part");
     let after = text.split_once("[[members]]").expect("a list").1;
-    let config = place
+    let config = fixture
         .load(&format!("{before}[[members]]{after}"), NO_ENVIRONMENT)
         .expect("loads");
     assert!(config.postgres.is_none() && config.advertise.postgres.is_empty());
 }
 
-/// The keys of one table, as serde knows them.
+/// Returns the keys that serde accepts for one table.
 fn keys_of<'de, T: serde::Deserialize<'de>>() -> BTreeSet<String> {
     use serde::de::{Deserializer, Error as _, Visitor, value::Error};
 
@@ -434,7 +434,7 @@ fn the_sample_documents_every_key_and_no_other() {
     expect("members", member, keys_of::<MemberTable>());
 }
 
-/// The defaults that the sample shows commented out are the defaults.
+/// The commented-out values in the sample match the real defaults.
 #[test]
 fn the_sample_shows_the_true_defaults() {
     let mut defaults = file::File {
@@ -453,16 +453,16 @@ fn the_sample_shows_the_true_defaults() {
         let Some(line) = line.strip_prefix('#').filter(|l| !l.starts_with(' ')) else {
             continue;
         };
-        let Ok(one) = line.parse::<toml::Table>() else {
+        let Ok(entry) = line.parse::<toml::Table>() else {
             continue;
         };
-        let place = if table.is_empty() {
+        let section = if table.is_empty() {
             Some(&defaults)
         } else {
             defaults.get(&table).and_then(|t| t.as_table())
         };
-        for (key, value) in one {
-            if let Some(default) = place.and_then(|place| place.get(&key)) {
+        for (key, value) in entry {
+            if let Some(default) = section.and_then(|section| section.get(&key)) {
                 assert_eq!(*default, value, "default of [{table}] {key}");
                 checked += 1;
             }
@@ -473,21 +473,21 @@ fn the_sample_shows_the_true_defaults() {
 
 #[test]
 fn everything_wrong_about_the_repository_is_told_at_once() {
-    let place = Place::new();
+    let fixture = Place::new();
     let key = "age1lggyhqrw2nlhcxprm67z43rta597azn8gknawjehu9d9dl0jq3yqqvfafg";
-    place.private(
+    fixture.private(
         "store",
         "aws_endpiont = \"http://127.0.0.1:1\"\ncolour = \"hush\"\n",
     );
-    let store = place.path("store").display().to_string();
+    let store = fixture.path("store").display().to_string();
     let table = format!(
         "[backup]\nrepository = \"s3://bucket/prefix\"\ncredentials = \"{store}\"\n\
          recipients = [\"{key}\", \"age1short\", \"AGE-SECRET-KEY-1HUSH\"]\nmax_rate = \"fast\"\n\
          binary = \"/nowhere/clusterd-backup\"\nidentity = \"/nowhere/key\"\nstream_interval = \"1ms\"\n\
          piece_size = \"1kB\"\n"
     );
-    let good = format!("{}\n", place.good());
-    let problems = place.problems(&(good.clone() + &table));
+    let good = format!("{}\n", fixture.good());
+    let problems = fixture.problems(&(good.clone() + &table));
     assert_eq!(problems.len(), 9, "{problems:#?}");
     assert_has(&problems, "backup.piece_size", "at least 1MB");
     assert_has(&problems, "backup.stream_interval", "50ms");
@@ -501,29 +501,29 @@ fn everything_wrong_about_the_repository_is_told_at_once() {
     assert!(!problems.join("").to_lowercase().contains("hush"));
 
     let open = fs::Permissions::from_mode(0o640);
-    fs::set_permissions(place.path("store"), open).expect("chmod");
+    fs::set_permissions(fixture.path("store"), open).expect("chmod");
     assert_has(
-        &place.problems(&(good.clone() + &table)),
+        &fixture.problems(&(good.clone() + &table)),
         "backup.credentials",
         "chmod 0600",
     );
 
     let with = |repository: &str| format!("{good}[backup]\nrepository = \"{repository}\"\n");
-    for (repository, words) in [
-        ("https://host/path", "only be read"),
-        ("ftp://host/path", "no store of this kind"),
+    for (repository, fragment) in [
+        ("https://host/path", "read-only"),
+        ("ftp://host/path", "unsupported kind of store"),
         ("relative", "relative"),
         ("", "missing"),
-        ("pgbackrest:", "name of a stanza"),
+        ("pgbackrest:", "invalid stanza name"),
     ] {
         assert_has(
-            &place.problems(&with(repository)),
+            &fixture.problems(&with(repository)),
             "backup.repository",
-            words,
+            fragment,
         );
     }
 
-    place.private(
+    fixture.private(
         "store",
         "aws_access_key_id = \"x\"\naws_secret_access_key = \"hush\"\n",
     );
@@ -532,9 +532,9 @@ fn everything_wrong_about_the_repository_is_told_at_once() {
          recipients = [\"{key}\"]\nmax_rate = \"50MB\"\n\
          read_credentials = \"{store}\"\nprune_credentials = \"{store}\"\nidentity = \"{store}\"\n"
     );
-    let config = place
+    let config = fixture
         .load(&(good + &table), NO_ENVIRONMENT)
-        .expect("it will do");
+        .expect("valid configuration");
     let backup = config.backup.as_ref().expect("one");
     assert_eq!(backup.options.recipients[0].as_str(), key);
     assert_eq!(backup.options.max_rate, Some(50 << 20));
@@ -544,50 +544,50 @@ fn everything_wrong_about_the_repository_is_told_at_once() {
         &backup.prune_credentials,
         &backup.identity,
     ] {
-        assert_eq!(file.as_deref(), Some(place.path("store").as_path()));
+        assert_eq!(file.as_deref(), Some(fixture.path("store").as_path()));
     }
     assert!(!format!("{config:?} {}", config.dump()).contains("hush"));
 }
 
 #[test]
 fn the_archive_of_the_cluster_that_is_followed_is_another_one_than_the_own() {
-    let place = Place::new();
+    let fixture = Place::new();
     let with = |own: &str, other: &str| {
-        let good = place.good();
+        let good = fixture.good();
         format!("{good}\n[backup]\nrepository = \"{own}\"\n[standby_cluster]\n{other}\n")
     };
     let same = "repository = \"/srv/a/\"\nidentity = \"/nowhere/key\"";
-    let problems = place.problems(&with("/srv/a", same));
-    assert_has(&problems, "standby_cluster.repository", "another one there");
+    let problems = fixture.problems(&with("/srv/a", same));
+    assert_has(&problems, "standby_cluster.repository", "use a different repository");
     assert_has(&problems, "standby_cluster.identity", "/nowhere/key");
     let text = with("/srv/b", "repository = \"/srv/a\"");
-    let config = place.load(&text, NO_ENVIRONMENT).expect("it will do");
+    let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid configuration");
     let followed = config.followed.expect("one");
     assert_eq!(followed.repository, "/srv/a");
 }
 
-/// What `clusterctl import-patroni` makes is a config.
+/// The output of `clusterctl import-patroni` is a valid configuration.
 #[test]
 fn a_config_made_from_a_patroni_file_loads() {
-    for made in [
+    for generated in [
         include_str!("../../../ctl/tests/golden/import_patroni.toml"),
         include_str!("../../../ctl/tests/golden/import_patroni_dynamic.toml"),
     ] {
-        let place = Place::new();
+        let fixture = Place::new();
         for secret in ["replication", "rewind", "superuser"] {
-            place.private(&format!("{secret}-password"), "a-long-enough-secret\n");
+            fixture.private(&format!("{secret}-password"), "a-long-enough-secret\n");
         }
-        place.private("cluster-secret", "a-long-enough-secret\n");
-        place.private("admin-token", "another-long-enough-secret\n");
-        let here = place.dir.path().display().to_string();
-        let text = made
+        fixture.private("cluster-secret", "a-long-enough-secret\n");
+        fixture.private("admin-token", "another-long-enough-secret\n");
+        let here = fixture.dir.path().display().to_string();
+        let text = generated
             .replace("/etc/clusterd", &here)
             .replace("/usr/lib/postgresql/15/bin", &format!("{here}/bin"))
             .replace("[postgres]\n", "[postgres]\nos_user = \"nobody\"\n");
         let text = format!("state_dir = \"{here}/state\"\n{text}");
-        let config = place
+        let config = fixture
             .load(&as_this_user(text), NO_ENVIRONMENT)
-            .expect("it will do");
+            .expect("valid configuration");
         assert_eq!(config.name.as_str(), "pg-1");
         let postgres = config.postgres.as_ref().expect("one");
         assert_eq!((postgres.port, postgres.hba.len()), (5433, 2));
@@ -600,25 +600,25 @@ fn a_config_made_from_a_patroni_file_loads() {
 
 #[test]
 fn everything_wrong_about_webhooks_is_told_at_once() {
-    let place = Place::new();
-    let file = place.good();
-    let problems = place.problems(&format!(
+    let fixture = Place::new();
+    let file = fixture.good();
+    let problems = fixture.problems(&format!(
         "{file}\n[[webhooks]]\nformat = \"smoke\"\nurl = \"ftp://a\"\nleast = \"all\"\n\
          [[webhooks]]\nname = \"b\"\nformat = \"pagerduty\"\n\
          [[webhooks]]\nname = \"b\"\n"
     ));
     assert_has(&problems, "webhooks[0].name", "missing");
-    assert_has(&problems, "webhooks[0].format", "none of json");
+    assert_has(&problems, "webhooks[0].format", "expected json");
     assert_has(&problems, "webhooks[0].url", "ftp://a");
-    assert_has(&problems, "webhooks[0].least", "none of info");
+    assert_has(&problems, "webhooks[0].least", "expected info");
     assert_has(&problems, "webhooks[1].key", "CLUSTERD_WEBHOOK_1_KEY");
-    assert_has(&problems, "webhooks[2].name", "another one");
-    assert_has(&problems, "webhooks[2].url", "no address");
+    assert_has(&problems, "webhooks[2].name", "another webhook");
+    assert_has(&problems, "webhooks[2].url", "not a valid URL");
 
     let text = format!(
         "{file}\n[[webhooks]]\nname = \"on-call\"\nformat = \"opsgenie\"\nkey = \"unsaid\"\n"
     );
-    let config = place.load(&text, NO_ENVIRONMENT).expect("it will do");
+    let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid configuration");
     assert!(config.secrets().contains(&"unsaid".to_owned()));
     assert!(!config.dump().contains("unsaid"), "{}", config.dump());
     assert_eq!(config.webhooks[0].url, "https://api.opsgenie.com/v2/alerts");
@@ -626,9 +626,9 @@ fn everything_wrong_about_webhooks_is_told_at_once() {
 
 #[test]
 fn everything_wrong_about_pgbouncer_is_told_at_once() {
-    let place = Place::new();
-    let file = place.good();
-    let problems = place.problems(&format!(
+    let fixture = Place::new();
+    let file = fixture.good();
+    let problems = fixture.problems(&format!(
         "{file}\n[pgbouncer]\naddresses = [\"db\", \"a:6432\", \"a:6432\"]\nuser = \"\"\n\
          password = \"\"\npause_limit = \"11s\"\n"
     ));
@@ -637,26 +637,26 @@ fn everything_wrong_about_pgbouncer_is_told_at_once() {
     assert_has(&problems, "pgbouncer.user", "admin_users");
     assert_has(&problems, "pgbouncer.password", "empty");
     assert_has(&problems, "pgbouncer.pause_limit", "10s");
-    let none = place.problems(&format!("{file}\n[pgbouncer]\n"));
+    let none = fixture.problems(&format!("{file}\n[pgbouncer]\n"));
     assert_has(&none, "pgbouncer.addresses", "missing");
-    for (lines, key, words) in [
+    for (lines, key, fragment) in [
         ("local = \"a:1\"", "pgbouncer.include_file", "missing"),
         ("include_file = \"/x\"", "pgbouncer.local", "missing"),
         (
             "local = \"a:1\"\ninclude_file = \"/nowhere/x\"",
             "pgbouncer.include_file",
-            "a directory that is there",
+            "an existing directory",
         ),
     ] {
-        let problems = place.problems(&format!("{file}\n[pgbouncer]\n{lines}\n"));
-        assert_has(&problems, key, words);
+        let problems = fixture.problems(&format!("{file}\n[pgbouncer]\n{lines}\n"));
+        assert_has(&problems, key, fragment);
     }
 
     let text = format!("{file}\n[pgbouncer]\naddresses = [\"a:6432\"]\npassword = \"known\"\n");
-    let config = place.load(&text, NO_ENVIRONMENT).expect("it will do");
+    let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid configuration");
     assert!(config.secrets().contains(&"known".to_owned()));
     assert!(!config.dump().contains("known"), "{}", config.dump());
-    let pgbouncer = config.pgbouncer.expect("it is there");
+    let pgbouncer = config.pgbouncer.expect("PgBouncer is configured");
     assert_eq!(
         (pgbouncer.user.as_str(), pgbouncer.pause_limit.as_secs()),
         ("pgbouncer", 3)
@@ -665,12 +665,12 @@ fn everything_wrong_about_pgbouncer_is_told_at_once() {
 
 #[test]
 fn what_a_new_cluster_is_made_of_is_checked_as_a_whole() {
-    let place = Place::new();
-    let program = place.path("first").display().to_string();
+    let fixture = Place::new();
+    let program = fixture.path("first").display().to_string();
     fs::write(&program, "#!/bin/sh\n").expect("written");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("set");
-    let file = as_this_user(place.good());
-    let problems = place.problems(&format!(
+    let file = as_this_user(fixture.good());
+    let problems = fixture.problems(&format!(
         "{file}\n[bootstrap]\ninitdb_options = [\"--icu-locale=de\", \"--auth=trust\", \"--no-sync\"]\n\
          command = [\"{program}\"]\npost_sql = [\"first.sql\", \"/nowhere/first.sql\"]\n\
          post_command = [\"/nowhere/first\"]\ntime_limit = \"0\"\n"
@@ -681,7 +681,7 @@ fn what_a_new_cluster_is_made_of_is_checked_as_a_whole() {
     assert_has(
         &problems,
         "bootstrap.initdb_options",
-        "in the place of initdb",
+        "instead of initdb",
     );
     assert_has(&problems, "bootstrap.post_sql", "relative");
     assert_has(&problems, "bootstrap.post_sql", "/nowhere/first.sql");
@@ -689,16 +689,16 @@ fn what_a_new_cluster_is_made_of_is_checked_as_a_whole() {
     assert_has(&problems, "bootstrap.time_limit", "168h");
 
     let text = format!("{file}\n[bootstrap]\ncommand = [\"{program}\", \"--from\", \"x\"]\n");
-    let bootstrap = place.load(&text, NO_ENVIRONMENT).expect("good").bootstrap;
+    let bootstrap = fixture.load(&text, NO_ENVIRONMENT).expect("good").bootstrap;
     assert_eq!(bootstrap.command, [&program, "--from", "x"]);
     assert_eq!(bootstrap.time_limit.as_secs(), 3600);
 }
 
 #[test]
 fn the_first_data_may_be_another_clusters_backup() {
-    let place = Place::new();
-    let file = as_this_user(place.good());
-    let problems = place.problems(&format!(
+    let fixture = Place::new();
+    let file = as_this_user(fixture.good());
+    let problems = fixture.problems(&format!(
         "{file}\n[bootstrap]\ninitdb_options = [\"--icu-locale=de\"]\n[bootstrap.restore]\n\
          repository = \"old\"\nidentity = \"/nowhere/key\"\nto = \"yesterday\"\nlsn = \"five\"\n"
     ));
@@ -711,7 +711,7 @@ fn the_first_data_may_be_another_clusters_backup() {
     assert_has(&problems, "bootstrap.restore", "more than one");
 
     let table = "[bootstrap.restore]\nrepository = \"/srv/old\"\nto = \"2026-11-21 10:00:00+00\"\n";
-    let config = place.load(&format!("{file}\n{table}"), NO_ENVIRONMENT);
+    let config = fixture.load(&format!("{file}\n{table}"), NO_ENVIRONMENT);
     let command = config.expect("good").bootstrap.restore;
     let (program, arguments) = command.split_first().expect("a program");
     assert!(program.ends_with("/clusterd-backup"), "{program}");
@@ -729,33 +729,33 @@ fn the_first_data_may_be_another_clusters_backup() {
 
 #[test]
 fn a_folder_is_read_as_one_file_in_the_order_of_names() {
-    let place = Place::new();
-    let folder = place.path("conf");
-    fs::create_dir(&folder).expect("created");
-    let good = as_this_user(place.good());
-    place.private("conf/10-all.toml", &good);
-    place.private(
+    let fixture = Place::new();
+    let directory = fixture.path("conf");
+    fs::create_dir(&directory).expect("created");
+    let good = as_this_user(fixture.good());
+    fixture.private("conf/10-all.toml", &good);
+    fixture.private(
         "conf/20-this.toml",
         "[postgres.parameters]\nwork_mem = \"9MB\"\n[log.fields]\nsite = \"east\"\n",
     );
-    place.private("conf/notes.txt", "no TOML at all");
-    let config = Config::load(&folder, NO_ENVIRONMENT).expect("loads");
+    fixture.private("conf/notes.txt", "no TOML at all");
+    let config = Config::load(&directory, NO_ENVIRONMENT).expect("loads");
     let parameters = &config.postgres.as_ref().expect("a database").parameters;
-    assert_eq!(parameters["work_mem"], "9MB", "said later");
-    assert_eq!(parameters["max_connections"], "50", "said before");
+    assert_eq!(parameters["work_mem"], "9MB", "the later file overrides");
+    assert_eq!(parameters["max_connections"], "50", "the earlier value is kept");
     assert_eq!(config.log.fields["site"], "east");
-    let sources = config.sources(&folder);
+    let sources = config.sources(&directory);
     for name in [
         "conf/10-all.toml",
         "conf/20-this.toml",
         "secret",
         "password",
     ] {
-        assert!(sources.contains(&place.path(name)), "{name} in {sources:?}");
+        assert!(sources.contains(&fixture.path(name)), "{name} in {sources:?}");
     }
 
-    place.private("conf/30-wrong.toml", "colour = \"red\"\n");
-    let error = Config::load(&folder, NO_ENVIRONMENT).expect_err("refused");
+    fixture.private("conf/30-wrong.toml", "colour = \"red\"\n");
+    let error = Config::load(&directory, NO_ENVIRONMENT).expect_err("refused");
     let text = error.to_string();
     assert!(
         text.contains("30-wrong.toml") && text.contains("colour"),
@@ -765,28 +765,28 @@ fn a_folder_is_read_as_one_file_in_the_order_of_names() {
 
 #[test]
 fn certificates_are_read_when_the_file_is_and_not_later() {
-    let place = Place::new();
+    let fixture = Place::new();
     for name in ["one", "other"] {
-        let made = rcgen::generate_simple_self_signed(vec!["db1".to_owned()]).expect("made");
-        place.private(&format!("{name}.crt"), &made.cert.pem());
-        place.private(&format!("{name}.key"), &made.signing_key.serialize_pem());
+        let generated = rcgen::generate_simple_self_signed(vec!["db1".to_owned()]).expect("made");
+        fixture.private(&format!("{name}.crt"), &generated.cert.pem());
+        fixture.private(&format!("{name}.key"), &generated.signing_key.serialize_pem());
     }
-    let here = place.dir.path().display();
+    let here = fixture.dir.path().display();
     let with = |key: &str| {
         let lines = format!(
             "[security]\ntls_cert = \"{here}/one.crt\"\ntls_key = \"{here}/{key}\"\ntls_ca = \"{here}/one.crt\"\n"
         );
-        as_this_user(place.good()).replacen("[security]\n", &lines, 1)
+        as_this_user(fixture.good()).replacen("[security]\n", &lines, 1)
     };
-    let config = place.load(&with("one.key"), NO_ENVIRONMENT).expect("loads");
+    let config = fixture.load(&with("one.key"), NO_ENVIRONMENT).expect("loads");
     assert!(config.security.tls.is_some());
-    assert_has(&place.problems(&with("other.key")), "security.tls_key", "");
-    assert_has(&place.problems(&with("secret")), "security.tls_key", "");
-    let missing = place.problems(&with("nowhere"));
+    assert_has(&fixture.problems(&with("other.key")), "security.tls_key", "");
+    assert_has(&fixture.problems(&with("secret")), "security.tls_key", "");
+    let missing = fixture.problems(&with("nowhere"));
     assert_eq!(missing.len(), 1, "{missing:#?}");
 
-    // One that is encrypted, by openssl.
-    let encrypted = place.dir.path().join("encrypted.key");
+    // A key encrypted by openssl.
+    let encrypted = fixture.dir.path().join("encrypted.key");
     let mut openssl = std::process::Command::new("openssl");
     openssl.args([
         "pkcs8",
@@ -797,36 +797,36 @@ fn certificates_are_read_when_the_file_is_and_not_later() {
         "pass:sesame",
         "-in",
     ]);
-    openssl.arg(place.dir.path().join("one.key")).arg("-out");
+    openssl.arg(fixture.dir.path().join("one.key")).arg("-out");
     assert!(openssl.arg(&encrypted).status().expect("runs").success());
-    place.private(
+    fixture.private(
         "encrypted.key",
         &std::fs::read_to_string(&encrypted).expect("made"),
     );
     assert_has(
-        &place.problems(&with("encrypted.key")),
+        &fixture.problems(&with("encrypted.key")),
         "security.tls_key",
         "is encrypted",
     );
     let opened_with = |password: &str| {
-        place.private("password", password);
+        fixture.private("password", password);
         let line = format!("[security]\ntls_key_password_file = \"{here}/password\"\n");
         with("encrypted.key").replacen("[security]\n", &line, 1)
     };
-    let config = place.load(&opened_with("sesame"), NO_ENVIRONMENT);
+    let config = fixture.load(&opened_with("sesame"), NO_ENVIRONMENT);
     assert!(config.expect("loads").security.tls.is_some());
-    let wrong = place.problems(&opened_with("barley"));
+    let wrong = fixture.problems(&opened_with("barley"));
     assert_has(&wrong, "security.tls_key", "could not be decrypted");
 }
 
 #[test]
 fn who_may_write_and_what_the_log_has_is_checked() {
-    let place = Place::new();
-    let file = as_this_user(place.good());
+    let fixture = Place::new();
+    let file = as_this_user(fixture.good());
     let security = "cluster_secret_file";
     let more = "http_client_auth = \"some\"\nwrite_allowlist = [\"10.0.0.0/8\", \"db1\"]\ncluster_secret_file";
     let text = file.replacen(security, more, 1);
-    let problems = place.problems(&format!(
+    let problems = fixture.problems(&format!(
         "{text}\n[log]\ndirectory = \"log\"\nkeep = 0\n[log.fields]\nmember = \"x\"\nlist = [1]\n\
          [listen.headers]\n\"a b\" = \"x\"\n"
     ));
@@ -842,9 +842,9 @@ fn who_may_write_and_what_the_log_has_is_checked() {
 
 #[test]
 fn everything_wrong_about_callbacks_is_told_at_once() {
-    let place = Place::new();
+    let fixture = Place::new();
     let program = |name: &str, mode: u32| {
-        let path = place.path(name);
+        let path = fixture.path(name);
         fs::write(&path, "#!/bin/sh\n").expect("written");
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("set");
         path.display().to_string()
@@ -854,8 +854,8 @@ fn everything_wrong_about_callbacks_is_told_at_once() {
         program("plain", 0o644),
         program("open", 0o757),
     );
-    let file = place.good();
-    let problems = place.problems(&format!(
+    let file = fixture.good();
+    let problems = fixture.problems(&format!(
         "{file}\n[callbacks.on_start]\ncommand = [\"{plain}\"]\n\
          [callbacks.on_stop]\ncommand = [\"{open}\"]\n\
          [callbacks.on_restart]\ncommand = [\"told\"]\n\
@@ -863,8 +863,8 @@ fn everything_wrong_about_callbacks_is_told_at_once() {
          [callbacks.on_reload]\ncommand = [\"/nowhere/told\"]\ntime_limit = \"soon\"\n\
          [callbacks.before_stop]\ncommand = [\"{good}\"]\ntime_limit = \"21s\"\n"
     ));
-    assert_has(&problems, "callbacks.on_start.command", "no program");
-    assert_has(&problems, "callbacks.on_stop.command", "every user");
+    assert_has(&problems, "callbacks.on_start.command", "not an executable");
+    assert_has(&problems, "callbacks.on_stop.command", "all users");
     assert_has(&problems, "callbacks.on_restart.command", "relative");
     assert_has(&problems, "callbacks.on_role_change.command", "empty");
     assert_has(&problems, "callbacks.on_reload.command", "/nowhere/told");
@@ -875,36 +875,36 @@ fn everything_wrong_about_callbacks_is_told_at_once() {
         "{file}\n[callbacks.post_activate]\ncommand = [\"{good}\", \"first\"]\n\
          [callbacks.before_stop]\ncommand = [\"{good}\"]\n"
     );
-    let config = place.load(&text, NO_ENVIRONMENT).expect("it will do");
+    let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid configuration");
     let limits = ["post_activate", "before_stop"].map(|name| config.callbacks[name].time_limit);
     assert_eq!(limits.map(|limit| limit.as_secs()), [60, 10]);
     assert_eq!(config.callbacks["post_activate"].command, [&good, "first"]);
 
     let unknown = format!("{file}\n[callbacks.on_whim]\ncommand = [\"{good}\"]\n");
-    let refused = place
+    let error = fixture
         .load(&unknown, NO_ENVIRONMENT)
         .expect_err("no such callback");
-    assert!(refused.to_string().contains("on_whim"), "{refused}");
+    assert!(error.to_string().contains("on_whim"), "{error}");
 }
 
 #[test]
 fn a_stanza_of_pgbackrest_is_a_repository_without_what_that_program_does_itself() {
-    let place = Place::new();
-    place.private("pgbackrest.conf", "[global]\n");
-    let own = place.path("pgbackrest.conf").display().to_string();
+    let fixture = Place::new();
+    fixture.private("pgbackrest.conf", "[global]\n");
+    let own = fixture.path("pgbackrest.conf").display().to_string();
     let table = format!(
         "{}\n[backup]\nrepository = \"pgbackrest:main\"\ncredentials = \"{own}\"\n",
-        place.good()
+        fixture.good()
     );
-    place.load(&table, NO_ENVIRONMENT).expect("it will do");
+    fixture.load(&table, NO_ENVIRONMENT).expect("valid configuration");
     let problems =
-        place.problems(&(table.clone() + "max_rate = \"1MB\"\nstream_interval = \"1s\"\n"));
+        fixture.problems(&(table.clone() + "max_rate = \"1MB\"\nstream_interval = \"1s\"\n"));
     assert_eq!(problems.len(), 2, "{problems:#?}");
-    assert_has(&problems, "backup.max_rate", "its own way");
+    assert_has(&problems, "backup.max_rate", "not supported with pgBackRest");
     let missing = table.replace("pgbackrest.conf", "nowhere.conf");
     assert_has(
-        &place.problems(&missing),
+        &fixture.problems(&missing),
         "backup.repository",
-        "nowhere.conf is not there",
+        "nowhere.conf",
     );
 }

@@ -1,3 +1,3 @@
-//! Values as the config file writes them: with units as everywhere.
+//! Parsers for the sizes and durations in the configuration file.
 
 pub use cluster_core::model::units::{bytes, duration};

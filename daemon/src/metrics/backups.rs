@@ -1,4 +1,4 @@
-//! The archive, its audit, what is done by schedule, and what was promised.
+//! Metrics for WAL archiving, scheduled backups and recovery objectives.
 
 use std::time::Duration;
 
@@ -9,203 +9,205 @@ use crate::board::{Board, RepositoryCopy};
 
 use super::sheet::{Sheet, number, seconds};
 
-pub(super) fn archive(sheet: &mut Sheet, own: &MemberReport, wall: Duration) {
+pub(super) fn archive(scrape: &mut Sheet, own: &MemberReport, wall: Duration) {
     let Some(archive) = &own.health.archive else {
         return;
     };
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_archive_waiting_files",
-        "Files of WAL that wait to be archived.",
+        "WAL files waiting to be archived.",
         number(archive.waiting),
     );
-    sheet.flag(
+    scrape.flag(
         "clusterd_archive_failing",
-        "1 while files of WAL cannot be archived.",
+        "1 while WAL archiving is failing.",
         archive.failure.is_some(),
     );
     if let Some(until) = archive.recoverable_unix_ms {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_archive_last_recoverable_time",
-            "Everything committed before this moment is in the repository, Unix seconds.",
+            "Latest recoverable time: all earlier commits are in the repository, Unix seconds.",
             seconds(until),
         );
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_archive_lag_seconds",
-            "Age of the newest commit that is sure to be in the repository.",
+            "Age of the latest commit known to be in the repository.",
             (wall.as_secs_f64() - seconds(until)).max(0.0),
         );
     }
 }
 
-/// What is known of the archive from looking at it, whoever looked.
-pub(super) fn audit(sheet: &mut Sheet, board: &Board) {
-    let Some((_, audit)) = board.audit() else {
+/// Reports the latest archive audit, whichever member ran it.
+pub(super) fn audit(scrape: &mut Sheet, local_status: &Board) {
+    let Some((_, audit)) = local_status.audit() else {
         return;
     };
-    sheet.flag(
+    scrape.flag(
         "clusterd_archive_audit_failing",
-        "1 if the newest look at the archive has found out nothing.",
+        "1 if the latest archive audit could not be completed.",
         audit.failure.is_some(),
     );
-    let Some(found) = audit.found else {
+    let Some(findings) = audit.found else {
         return;
     };
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_archive_audit_time",
-        "When a look at the archive last found out something, Unix seconds.",
-        seconds(found.at_unix_ms),
+        "Time of the last completed archive audit, Unix seconds.",
+        seconds(findings.at_unix_ms),
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_archive_missing_segments",
-        "Segments of WAL that are missing between the oldest backup and now.",
-        number(found.missing),
+        "WAL segments missing from the archive since the oldest backup.",
+        number(findings.missing),
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_archive_problems",
-        "What else is wrong with the archive.",
-        number(found.problems.len() as u64),
+        "Other problems found by the archive audit.",
+        number(findings.problems.len() as u64),
     );
-    if let Some((_, at)) = found.first {
-        sheet.gauge(
+    if let Some((_, at)) = findings.first {
+        scrape.gauge(
             "clusterd_archive_first_recoverable_time",
-            "Every moment from here on can be restored, Unix seconds.",
+            "Start of the continuous point-in-time recovery window, Unix seconds.",
             seconds(at),
         );
     }
 }
 
-/// Copies of the repository, told by whoever keeps them.
-pub(super) fn copies(sheet: &mut Sheet, all: &[RepositoryCopy]) {
+/// Reports the repository mirrors that this member maintains.
+pub(super) fn copies(scrape: &mut Sheet, all: &[RepositoryCopy]) {
     if all.is_empty() {
         return;
     }
     let times = all
         .iter()
-        .filter_map(|it| Some((vec![it.repository.as_str()], seconds(it.copied_unix_ms?))));
-    sheet.gauges(
+        .filter_map(|mirror| Some((vec![mirror.repository.as_str()], seconds(mirror.copied_unix_ms?))));
+    scrape.gauges(
         "clusterd_repository_copy_time",
-        "When everything in the repository was in this copy of it last, Unix seconds.",
+        "Time at which this repository mirror was last up to date, Unix seconds.",
         &["repository"],
         &times.collect::<Vec<_>>(),
     );
-    let failing = |it: &RepositoryCopy| f64::from(u8::from(it.failure.is_some()));
+    let failing = |mirror: &RepositoryCopy| f64::from(u8::from(mirror.failure.is_some()));
     let failures = all
         .iter()
-        .map(|it| (vec![it.repository.as_str()], failing(it)));
-    sheet.gauges(
+        .map(|mirror| (vec![mirror.repository.as_str()], failing(mirror)));
+    scrape.gauges(
         "clusterd_repository_copy_failing",
-        "1 if the newest attempt to bring this copy up to date failed.",
+        "1 if the latest attempt to update this repository mirror failed.",
         &["repository"],
         &failures.collect::<Vec<_>>(),
     );
 }
 
-pub(super) fn scheduled_backups(sheet: &mut Sheet, state: &ClusterState) {
-    let Some(newest) = state.runs(RunKind::Backup).next_back() else {
+pub(super) fn scheduled_backups(scrape: &mut Sheet, state: &ClusterState) {
+    let Some(latest) = state.runs(RunKind::Backup).next_back() else {
         return;
     };
-    sheet.flag(
+    scrape.flag(
         "clusterd_scheduled_backup_running",
-        "1 while a scheduled backup is taken by some member.",
-        newest.is_open(),
+        "1 while a scheduled backup is running on any member.",
+        latest.is_open(),
     );
-    sheet.flag(
+    scrape.flag(
         "clusterd_scheduled_backup_failed",
-        "1 if the newest scheduled backup that is over failed.",
+        "1 if the latest finished scheduled backup failed.",
         has_failed(state, RunKind::Backup),
     );
     if let Some((at, _)) = state.stored_backup().and_then(|run| run.ended()) {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_scheduled_backup_last_stored_time",
-            "When the newest scheduled backup was stored, Unix seconds.",
+            "Completion time of the latest successful scheduled backup, Unix seconds.",
             seconds(at),
         );
     }
     if let Some(at) = next_of(state, RunKind::Backup) {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_scheduled_backup_next_time",
-            "The moment of the schedule after the newest scheduled backup that was begun, Unix seconds.",
+            "Next scheduled backup time after the latest one that was started, Unix seconds.",
             seconds(at),
         );
     }
 }
 
-pub(super) fn verifications(sheet: &mut Sheet, state: &ClusterState) {
+pub(super) fn verifications(scrape: &mut Sheet, state: &ClusterState) {
     if state.runs(RunKind::Prune).next().is_some() {
-        sheet.flag(
+        scrape.flag(
             "clusterd_pruning_failed",
-            "1 if the newest scheduled pruning that is over failed.",
+            "1 if the latest finished scheduled pruning failed.",
             has_failed(state, RunKind::Prune),
         );
     }
-    let Some(newest) = state.runs(RunKind::Verify).next_back() else {
+    let Some(latest) = state.runs(RunKind::Verify).next_back() else {
         return;
     };
-    sheet.flag(
+    scrape.flag(
         "clusterd_verification_running",
-        "1 while some member verifies a backup by schedule.",
-        newest.is_open(),
+        "1 while a scheduled backup verification is running on any member.",
+        latest.is_open(),
     );
-    sheet.flag(
+    scrape.flag(
         "clusterd_verification_failed",
-        "1 if the newest scheduled verification that is over was not SUCCESSFUL.",
+        "1 if the latest finished scheduled verification was not SUCCESSFUL.",
         has_failed(state, RunKind::Verify),
     );
     if let Some((at, _)) = state
         .newest_success(RunKind::Verify)
         .and_then(|run| run.ended())
     {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_verification_last_success_time",
-            "When the newest scheduled verification was successful, Unix seconds.",
+            "Time of the latest successful scheduled verification, Unix seconds.",
             seconds(at),
         );
     }
     if let Some(at) = next_of(state, RunKind::Verify) {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_verification_next_time",
-            "The moment of the schedule after the newest verification that was begun, Unix seconds.",
+            "Next scheduled verification time after the latest one that was started, Unix \
+             seconds.",
             seconds(at),
         );
     }
 }
 
-pub(super) fn promised(sheet: &mut Sheet, found: &[Objective]) {
-    let set: Vec<&Objective> = found.iter().filter(|it| it.limit_ms.is_some()).collect();
+pub(super) fn promised(scrape: &mut Sheet, objectives: &[Objective]) {
+    let configured: Vec<&Objective> = objectives.iter().filter(|objective| objective.limit_ms.is_some()).collect();
     let rows = |value: fn(&Objective) -> Option<f64>| -> Vec<_> {
-        let rows = set.iter();
-        rows.filter_map(|it| Some((vec![it.name], value(it)?)))
+        let rows = configured.iter();
+        rows.filter_map(|objective| Some((vec![objective.name], value(objective)?)))
             .collect()
     };
     let labels = &["objective"];
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_objective_limit_seconds",
-        "What was promised, by objective.",
+        "Configured limit of the recovery objective.",
         labels,
-        &rows(|it| it.limit_ms.map(seconds)),
+        &rows(|objective| objective.limit_ms.map(seconds)),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_objective_measured_seconds",
-        "What was measured, by objective.",
+        "Measured value of the recovery objective.",
         labels,
-        &rows(|it| it.measured_ms.map(seconds)),
+        &rows(|objective| objective.measured_ms.map(seconds)),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_objective_breached",
-        "1 while a promise is not kept, by objective.",
+        "1 while the recovery objective is breached.",
         labels,
-        &rows(|it| Some(f64::from(u8::from(it.verdict == Kept::Breached)))),
+        &rows(|objective| Some(f64::from(u8::from(objective.verdict == Kept::Breached)))),
     );
 }
 
-/// The first moment of the schedule for which none of a kind was begun; none before the first, and without a schedule.
+/// Returns the scheduled time that follows the latest run of this kind; `None` before the first run
+/// or without a schedule.
 fn next_of(state: &ClusterState, kind: RunKind) -> Option<u64> {
-    let newest = state.runs(kind).next_back()?;
-    kind.schedule(&state.settings).next(newest.due_unix_ms)
+    let latest = state.runs(kind).next_back()?;
+    kind.schedule(&state.settings).next(latest.due_unix_ms)
 }
 
-/// Whether the newest of a kind that is over went wrong.
+/// Whether the latest finished run of this kind failed.
 pub(super) fn has_failed(state: &ClusterState, kind: RunKind) -> bool {
-    let mut over = state.runs(kind).rev().filter(|run| !run.is_open());
-    over.next().is_some_and(|run| !run.is_good())
+    let mut finished = state.runs(kind).rev().filter(|run| !run.is_open());
+    finished.next().is_some_and(|run| !run.is_good())
 }

@@ -8,8 +8,8 @@ use crate::board::Board;
 
 use super::sheet::{Sheet, seconds};
 
-pub(super) fn checks(sheet: &mut Sheet, board: &Board, now: Moment) {
-    let all = board.look(now, explain::checks);
+pub(super) fn checks(scrape: &mut Sheet, local_status: &Board, now: Moment) {
+    let all = local_status.look(now, explain::checks);
     let rows = all.iter().filter_map(|check| {
         let value = match check.outcome {
             Outcome::Failed(_) => 1.0,
@@ -19,20 +19,21 @@ pub(super) fn checks(sheet: &mut Sheet, board: &Board, now: Moment) {
         let member = check.member.as_ref().map_or("", MemberName::as_str);
         Some((vec![check.name.as_str(), member], value))
     });
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_check_failed",
-        "1 if a failover readiness check fails. The member is empty for a check of the whole cluster.",
+        "1 if a failover readiness check fails. The member label is empty for cluster-wide \
+         checks.",
         &["check", "member"],
         &rows.collect::<Vec<_>>(),
     );
-    let scrub = board
+    let scrub = local_status
         .own
         .integrity()
         .and_then(|report| report.last_scrub.as_ref());
     if let Some(scrub) = scrub.filter(|scrub| scrub.error.is_none()) {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_scrub_time",
-            "When this member's latest scrub ended, in seconds since 1970.",
+            "End time of this member's latest scrub, Unix seconds.",
             seconds(scrub.ended_unix_ms),
         );
     }

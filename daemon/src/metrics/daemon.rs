@@ -1,4 +1,4 @@
-//! This daemon: its epoch, lease and Raft, failovers it saw, its disks and callbacks.
+//! Metrics of this daemon: epoch, lease, Raft, failovers, disk probes and callbacks.
 
 use cluster_core::model::MemberReport;
 
@@ -9,122 +9,123 @@ use crate::wire;
 
 use super::sheet::{Sheet, number, seconds};
 
-pub(super) fn own(sheet: &mut Sheet, board: &Board, lease: &dyn LeaseView) {
+pub(super) fn own(scrape: &mut Sheet, local_status: &Board, lease: &dyn LeaseView) {
     let now = lease.now();
     let holder = lease.holder();
-    let is_holder = board
+    let is_holder = local_status
         .state
         .granted()
-        .is_some_and(|reign| reign.holder == board.me && reign.epoch == holder.epoch);
+        .is_some_and(|epoch_state| epoch_state.holder == local_status.me && epoch_state.epoch == holder.epoch);
     let left = if is_holder {
         holder.valid_until.since(now).as_secs_f64()
     } else {
         0.0
     };
-    let all = topology::members(board, now);
-    let voters = topology::voters(board, &all);
-    let raft = &board.raft;
-    sheet.gauge(
+    let all = topology::members(local_status, now);
+    let voters = topology::voters(local_status, &all);
+    let raft = &local_status.raft;
+    scrape.gauge(
         "clusterd_epoch",
-        "Number of the newest reign.",
-        number(board.state.epoch().0),
+        "Current epoch.",
+        number(local_status.state.epoch().0),
     );
-    let generation = board
+    let generation = local_status
         .state
         .identity
         .as_ref()
-        .map_or(0, |own| own.generation.0);
-    sheet.gauge(
+        .map_or(0, |identity| identity.generation.0);
+    scrape.gauge(
         "clusterd_generation",
-        "Number of the cluster's life.",
+        "Cluster generation; changes with each in-place restore or undo.",
         number(generation),
     );
-    sheet.flag(
+    scrape.flag(
         "clusterd_serves_as_primary",
-        "1 while this member answers 200 on primary paths.",
-        board.serves_as_primary(lease),
+        "1 while this member returns 200 on the primary health check endpoints.",
+        local_status.serves_as_primary(lease),
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_lease_remaining_seconds",
-        "Lease left on this member.",
+        "Time left on this member's lease.",
         left,
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_fence_in_seconds",
-        "Until this primary fences itself, if no renewal comes; 0 where no lease is held.",
-        (left - board.times.stop_soft.as_secs_f64()).max(0.0),
+        "Time until this primary fences itself unless its lease is renewed; 0 without a lease.",
+        (left - local_status.times.stop_soft.as_secs_f64()).max(0.0),
     );
     if let Some(after) = lease.first_renewal() {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_first_renewal_seconds",
-            "From the start of this process to its first confirmed renewal.",
+            "Time from process start to the first successful lease renewal.",
             after.as_secs_f64(),
         );
     }
-    sheet.gauge("clusterd_raft_term", "Raft term.", number(raft.term));
-    sheet.flag(
+    scrape.gauge("clusterd_raft_term", "Raft term.", number(raft.term));
+    scrape.flag(
         "clusterd_raft_is_leader",
-        "1 if this member leads and may decide.",
+        "1 if this member is the Raft leader and ready to make decisions.",
         raft.is_ready_leader,
     );
-    sheet.counter(
+    scrape.counter(
         "clusterd_raft_elections_won_total",
         "Elections won since this daemon started.",
         number(raft.elections_won),
     );
-    sheet.counter(
+    scrape.counter(
         "clusterd_renewals_refused_total",
-        "Renewals of a lease this daemon refused as leader.",
+        "Lease renewals that this daemon refused as Raft leader.",
         number(raft.renewals_refused),
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_raft_voters",
         "Voting members.",
         number(voters.total as u64),
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_raft_voters_up",
-        "Voting members heard lately.",
+        "Voting members with a recent report.",
         number(voters.up as u64),
     );
     if let Some(age) = raft.quorum_age {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_raft_quorum_age_seconds",
-            "Since a quorum last acknowledged this leader.",
+            "Time since a quorum last acknowledged this Raft leader.",
             age.as_secs_f64(),
         );
     }
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_raft_applied_index",
-        "Newest entry applied here.",
-        number(board.applied_index),
+        "Index of the last Raft entry applied on this member.",
+        number(local_status.applied_index),
     );
-    failovers(sheet, board);
-    probes(sheet, &board.own);
+    failovers(scrape, local_status);
+    probes(scrape, &local_status.own);
 }
 
-fn failovers(sheet: &mut Sheet, board: &Board) {
-    let rows: Vec<_> = board
+fn failovers(scrape: &mut Sheet, local_status: &Board) {
+    let rows: Vec<_> = local_status
         .failovers
         .iter()
         .map(|(reason, count)| (vec![reason.as_str()], number(*count)))
         .collect();
-    sheet.counters(
+    scrape.counters(
         "clusterd_failovers_total",
-        "Failovers seen by the daemon that led, by reason.",
+        "Failovers observed by this daemon as Raft leader, by reason.",
         &["reason"],
         &rows,
     );
-    if let Some(took) = board.last_failover {
-        sheet.gauge(
+    if let Some(duration) = local_status.last_failover {
+        scrape.gauge(
             "clusterd_last_failover_seconds",
-            "The last failover, from Revoke to Activate.",
-            took.as_secs_f64(),
+            "Duration of the last failover, from revoking the old epoch to activating the \
+             new one.",
+            duration.as_secs_f64(),
         );
     }
 }
 
-fn probes(sheet: &mut Sheet, own: &MemberReport) {
+fn probes(scrape: &mut Sheet, own: &MemberReport) {
     let probes = wire::named_probes(&own.health);
     let rows = |value: fn(&cluster_core::model::member::Probe) -> f64| -> Vec<_> {
         probes
@@ -133,26 +134,26 @@ fn probes(sheet: &mut Sheet, own: &MemberReport) {
             .collect()
     };
     let what = &["probe"];
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_probe_seconds",
-        "How long the last successful durable write took.",
+        "Duration of the last successful disk probe write.",
         what,
         &rows(|probe| seconds(probe.took_ms)),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_probe_age_seconds",
-        "Since the last successful durable write.",
+        "Time since the last successful disk probe write.",
         what,
         &rows(|probe| seconds(probe.last_ok_age_ms)),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_probe_stuck",
-        "1 while an attempt is over its limit or failed.",
+        "1 while the disk probe has failed or exceeds its time limit.",
         what,
         &rows(|probe| f64::from(u8::from(probe.is_stuck || probe.has_failed))),
     );
     if let Some(free) = own.health.free_bytes {
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_free_bytes",
             "Free bytes on the data volume.",
             number(free),
@@ -160,45 +161,46 @@ fn probes(sheet: &mut Sheet, own: &MemberReport) {
     }
 }
 
-pub(super) fn callbacks(sheet: &mut Sheet, all: &[Told]) {
+pub(super) fn callbacks(scrape: &mut Sheet, all: &[Told]) {
     if all.is_empty() {
         return;
     }
     let rows = |value: fn(&Told) -> f64| -> Vec<_> {
-        let rows = all.iter().map(|told| (vec![told.kind.word()], value(told)));
+        let rows = all.iter().map(|stats| (vec![stats.kind.word()], value(stats)));
         rows.collect()
     };
-    let outcomes = all.iter().flat_map(|told| {
+    let outcomes = all.iter().flat_map(|stats| {
         [
-            ("done", told.done),
-            ("failed", told.failed),
-            ("timed_out", told.timed_out),
-            ("replaced", told.replaced),
+            ("done", stats.done),
+            ("failed", stats.failed),
+            ("timed_out", stats.timed_out),
+            ("replaced", stats.replaced),
         ]
-        .map(|(outcome, count)| (vec![told.kind.word(), outcome], number(count)))
+        .map(|(outcome, count)| (vec![stats.kind.word(), outcome], number(count)))
     });
-    sheet.counters(
+    scrape.counters(
         "clusterd_callback_total",
-        "Callbacks of this daemon, by outcome; replaced ones never ran, because a newer one was there.",
+        "Callback invocations by outcome; replaced means superseded by a newer one before it \
+         ran.",
         &["callback", "outcome"],
         &outcomes.collect::<Vec<_>>(),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_callback_running",
-        "1 while the program of this callback runs.",
+        "1 while this callback is running.",
         &["callback"],
-        &rows(|told| f64::from(u8::from(told.is_running))),
+        &rows(|stats| f64::from(u8::from(stats.is_running))),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_callback_failed",
-        "1 if the newest one that is over did not end with 0.",
+        "1 if the latest finished run of this callback did not exit with status 0.",
         &["callback"],
-        &rows(|told| f64::from(u8::from(told.last.as_ref().is_some_and(|it| !it.is_done)))),
+        &rows(|stats| f64::from(u8::from(stats.last.as_ref().is_some_and(|last| !last.is_done)))),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_callback_last_seconds",
-        "How long the newest one that is over took.",
+        "Duration of the latest finished run of this callback.",
         &["callback"],
-        &rows(|told| told.last.as_ref().map_or(0.0, |it| it.took.as_secs_f64())),
+        &rows(|stats| stats.last.as_ref().map_or(0.0, |last| last.took.as_secs_f64())),
     );
 }

@@ -1,4 +1,4 @@
-//! Commits and the members that confirm them.
+//! Metrics for synchronous replication and standby lag.
 
 use cluster_core::decide;
 use cluster_core::model::lease::Moment;
@@ -9,116 +9,120 @@ use crate::board::Board;
 
 use super::sheet::{Sheet, number};
 
-/// Commits: who must confirm them, who does, what may be lost now.
-pub(super) fn durability(sheet: &mut Sheet, board: &Board, now: Moment) {
-    let found = board.look(now, decide::confirming);
-    let mode = board.state.settings.mode.word();
-    sheet.gauges(
+/// Reports the synchronous quorum, its current members and the failures that it tolerates.
+pub(super) fn durability(scrape: &mut Sheet, local_status: &Board, now: Moment) {
+    let sync_status = local_status.look(now, decide::confirming);
+    let mode = local_status.state.settings.mode.word();
+    scrape.gauges(
         "clusterd_sync_mode",
-        "1 for the durability mode in the settings.",
+        "1 for the configured durability mode.",
         &["mode"],
         &[(vec![mode], 1.0)],
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_sync_k_wanted",
-        "Confirmations a commit should have when everybody is there, 0 in mode async.",
-        f64::from(found.wanted_k),
+        "Configured number of synchronous standbys; 0 in async mode.",
+        f64::from(sync_status.wanted_k),
     );
-    if let Some(rule) = &found.in_force {
-        sheet.gauge(
+    if let Some(quorum) = &sync_status.in_force {
+        scrape.gauge(
             "clusterd_sync_k",
-            "Confirmations a commit needs now.",
-            f64::from(rule.k),
+            "Number of standby acknowledgements that a commit currently requires.",
+            f64::from(quorum.k),
         );
-        sheet.gauge(
+        scrape.gauge(
             "clusterd_sync_rule",
-            "Number of the rule commits go by.",
-            number(rule.id.0),
+            "Id of the synchronous quorum in effect.",
+            number(quorum.id.0),
         );
     }
-    let rows: Vec<_> = found
+    let rows: Vec<_> = sync_status
         .standbys
         .iter()
-        .map(|it| (vec![it.member.as_str()], f64::from(u8::from(it.confirms))))
+        .map(|standby| (vec![standby.member.as_str()], f64::from(u8::from(standby.confirms))))
         .collect();
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_sync_confirming_standbys",
-        "Standbys that confirm commits now.",
-        number(found.names().count() as u64),
+        "Standbys that currently acknowledge commits.",
+        number(sync_status.names().count() as u64),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_sync_confirms",
-        "1 if a standby confirms commits now.",
+        "1 if the standby currently acknowledges commits.",
         &["member"],
         &rows,
     );
-    sheet.flag(
+    scrape.flag(
         "clusterd_sync_writes_wait",
-        "1 while fewer standbys confirm than the rule asks for.",
-        found.writes_wait,
+        "1 while commits block because too few synchronous standbys are available.",
+        sync_status.writes_wait,
     );
-    // -1: not even that.
+    // -1 means that the guarantee does not hold even with all standbys up.
     let survivable = |count: Option<u32>| count.map_or(-1.0, f64::from);
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_sync_survivable_standbys",
-        "Standbys that may be lost at once while writes go on, -1 if writes wait already.",
-        survivable(found.survivable.standbys),
+        "Standbys that can fail at the same time without blocking writes; -1 if writes are \
+         already blocked.",
+        survivable(sync_status.survivable.standbys),
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_sync_survivable_with_primary",
-        "Standbys that may be lost together with the primary without losing an acknowledged write, \
-         -1 if not even the primary alone.",
-        survivable(found.survivable.with_primary),
+        "Standbys that can fail together with the primary without losing an acknowledged \
+         write; -1 if losing the primary alone can lose one.",
+        survivable(sync_status.survivable.with_primary),
     );
-    let blocked = board.look(now, decide::blocked);
+    let blocked = local_status.look(now, decide::blocked);
     let missing: Vec<_> = blocked
         .iter()
         .flat_map(|blocked| &blocked.missing)
         .map(|(member, _)| (vec![member.as_str()], 1.0))
         .collect();
-    sheet.flag(
+    scrape.flag(
         "clusterd_promotion_blocked",
-        "1 while nobody is promoted because an acknowledged write may be on missing members only.",
+        "1 while failover is blocked because an acknowledged write may exist only on \
+         unreachable members.",
         blocked.is_some(),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_missing_member",
-        "1 for a member whose word a promotion waits for.",
+        "1 for each unreachable member that a failover is waiting for.",
         &["member"],
         &missing,
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_live_rules",
-        "Rules under which an acknowledgement may exist.",
-        number(board.state.live_rules.len() as u64),
+        "Synchronous quorums under which a commit may have been acknowledged.",
+        number(local_status.state.live_rules.len() as u64),
     );
-    let health = &board.own.health;
+    let health = &local_status.own.health;
     if !health.cancelled_waits_unknown {
-        sheet.counter(
+        scrape.counter(
             "clusterd_sync_cancelled_waits_total",
-            "Commits on this member whose wait for a confirmation was cancelled.",
+            "Commits on this member whose wait for synchronous replication was cancelled.",
             number(health.cancelled_waits),
         );
     }
-    sheet.counter(
+    scrape.counter(
         "clusterd_sync_strangers_ended_total",
-        "Connections ended that confirmed commits and were no member's standby.",
+        "Replication connections terminated because they acknowledged commits but did not \
+         belong to a member.",
         number(health.strangers_ended),
     );
-    sheet.gauge(
+    scrape.gauge(
         "clusterd_sync_commit_overrides",
-        "Files, roles, databases, functions and sessions here whose commits do not wait as the mode promises.",
+        "Files, roles, databases, functions and sessions on this member whose commit \
+         settings weaken the durability mode.",
         number(health.commit_overrides.len() as u64),
     );
-    sheet.counter(
+    scrape.counter(
         "clusterd_sync_rule_changes_total",
-        "Rules made since the cluster was formed.",
-        number(board.state.last_rule.0),
+        "Changes of the synchronous quorum since the cluster was formed.",
+        number(local_status.state.last_rule.0),
     );
 }
 
-pub(super) fn members(sheet: &mut Sheet, board: &Board, now: Moment) {
-    let all = topology::members(board, now);
+pub(super) fn members(scrape: &mut Sheet, local_status: &Board, now: Moment) {
+    let all = topology::members(local_status, now);
     let databases = || all.iter().filter(|facts| facts.role != Role::Witness);
     let by_member = &["member"];
     let rows = |value: &dyn Fn(&topology::Facts<'_>) -> Option<u64>| -> Vec<_> {
@@ -126,13 +130,13 @@ pub(super) fn members(sheet: &mut Sheet, board: &Board, now: Moment) {
             .filter_map(|facts| Some((vec![facts.name.as_str()], number(value(facts)?))))
             .collect()
     };
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_receive_lag_bytes",
         "Bytes a member's received WAL is behind the primary.",
         by_member,
         &rows(&|facts| facts.receive_lag()),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_replay_lag_bytes",
         "Bytes a member's replayed WAL is behind the primary.",
         by_member,
@@ -143,15 +147,15 @@ pub(super) fn members(sheet: &mut Sheet, board: &Board, now: Moment) {
             .filter_map(|facts| Some((vec![facts.name.as_str()], number(value(facts)?) / 1000.0)))
             .collect()
     };
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_receive_lag_seconds",
-        "For how long something the primary has flushed has been missing on a standby that is connected.",
+        "Time for which a connected standby has been missing WAL that the primary has flushed.",
         by_member,
-        &seconds(&|facts| status::receive_delay(board, facts.name)),
+        &seconds(&|facts| status::receive_delay(local_status, facts.name)),
     );
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_replay_lag_seconds",
-        "How old the newest transaction is that a standby has not replayed, as the standby says.",
+        "Replay delay, as reported by the standby.",
         by_member,
         &seconds(&|facts| status::replay_delay(facts)),
     );
@@ -159,9 +163,10 @@ pub(super) fn members(sheet: &mut Sheet, board: &Board, now: Moment) {
         .iter()
         .filter_map(|facts| Some((vec![facts.name.as_str()], facts.age?.as_secs_f64())))
         .collect();
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_report_age_seconds",
-        "Since a member was last heard by the leader, as known here.",
+        "Time since the Raft leader last received a report from the member, as known to this \
+         member.",
         by_member,
         &ages,
     );
@@ -174,9 +179,9 @@ pub(super) fn members(sheet: &mut Sheet, board: &Board, now: Moment) {
             )
         })
         .collect();
-    sheet.gauges(
+    scrape.gauges(
         "clusterd_member_up",
-        "1 if the member was heard lately.",
+        "1 if the member has reported recently.",
         by_member,
         &up,
     );

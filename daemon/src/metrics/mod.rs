@@ -1,5 +1,7 @@
-//! Every metric: name, kind, help. A scrape is one registry filled from the board, so no series
-//! outlives what it is about. The `patroni_*` names and values are Patroni's, to the letter.
+//! Prometheus metrics.
+//!
+//! Each scrape fills a new registry from the local status, so stale series disappear. The
+//! `patroni_*` names and values match Patroni's exactly.
 
 mod backups;
 mod checks;
@@ -19,20 +21,20 @@ use durability::{durability, members};
 use patroni::patroni;
 use sheet::Sheet;
 
-/// What Prometheus scrapes.
-pub fn text(board: &Board, lease: &dyn LeaseView, wall: Duration) -> String {
-    let mut sheet = Sheet::new(board);
-    patroni(&mut sheet, board, lease, wall);
-    own(&mut sheet, board, lease);
-    durability(&mut sheet, board, lease.now());
-    archive(&mut sheet, &board.own, wall);
-    audit(&mut sheet, board);
-    copies(&mut sheet, &board.copies);
-    scheduled_backups(&mut sheet, &board.state);
-    callbacks(&mut sheet, &board.callbacks);
-    verifications(&mut sheet, &board.state);
-    promised(&mut sheet, &objectives::of(board, lease.now(), wall));
-    members(&mut sheet, board, lease.now());
-    checks::checks(&mut sheet, board, lease.now());
-    sheet.text()
+/// Renders all metrics in the Prometheus text format.
+pub fn text(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> String {
+    let mut scrape = Sheet::new(local_status);
+    patroni(&mut scrape, local_status, lease, wall);
+    own(&mut scrape, local_status, lease);
+    durability(&mut scrape, local_status, lease.now());
+    archive(&mut scrape, &local_status.own, wall);
+    audit(&mut scrape, local_status);
+    copies(&mut scrape, &local_status.copies);
+    scheduled_backups(&mut scrape, &local_status.state);
+    callbacks(&mut scrape, &local_status.callbacks);
+    verifications(&mut scrape, &local_status.state);
+    promised(&mut scrape, &objectives::of(local_status, lease.now(), wall));
+    members(&mut scrape, local_status, lease.now());
+    checks::checks(&mut scrape, local_status, lease.now());
+    scrape.text()
 }

@@ -1,4 +1,4 @@
-//! The registry of one scrape, and numbers as Prometheus wants them.
+//! The metric registry for one scrape, and conversions to Prometheus values.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use prometheus::{CounterVec, Encoder, GaugeVec, Opts, Registry, TextEncoder};
 
 use crate::board::Board;
 
-/// Patroni's numbers of states, as its comment line in the output says.
+/// Patroni's state names; the index is the value of `patroni_postgres_state`.
 pub(super) const STATES: [&str; 15] = [
     "initializing new cluster",
     "initdb failed",
@@ -25,23 +25,23 @@ pub(super) const STATES: [&str; 15] = [
     "crashed",
 ];
 
-/// A registry of this scrape, whose names cannot clash because each is written once.
+/// The registry for one scrape. Each metric name is written only once.
 pub(super) struct Sheet {
     registry: Registry,
-    /// On every series, as Patroni has them.
+    /// The labels that Patroni puts on every series.
     labels: HashMap<String, String>,
 }
 
 impl Sheet {
-    pub(super) fn new(board: &Board) -> Sheet {
-        let scope = board
+    pub(super) fn new(local_status: &Board) -> Sheet {
+        let scope = local_status
             .state
             .identity
             .as_ref()
-            .map_or("", |own| own.name.as_str());
+            .map_or("", |identity| identity.name.as_str());
         let labels = HashMap::from([
             ("scope".to_owned(), scope.to_owned()),
-            ("name".to_owned(), board.me.to_string()),
+            ("name".to_owned(), local_status.me.to_string()),
         ]);
         Sheet {
             registry: Registry::new(),
@@ -57,8 +57,8 @@ impl Sheet {
         self.gauges(name, help, &[], &[(Vec::new(), value)]);
     }
 
-    pub(super) fn flag(&mut self, name: &str, help: &str, is_so: bool) {
-        self.gauge(name, help, f64::from(u8::from(is_so)));
+    pub(super) fn flag(&mut self, name: &str, help: &str, is_set: bool) {
+        self.gauge(name, help, f64::from(u8::from(is_set)));
     }
 
     pub(super) fn counter(&mut self, name: &str, help: &str, value: f64) {
@@ -78,7 +78,7 @@ impl Sheet {
         for (values, value) in rows {
             family.with_label_values(values).set(*value);
         }
-        // Fails only for a name given twice.
+        // Fails only for a duplicate name.
         let _ = self.registry.register(Box::new(family));
     }
 
@@ -106,14 +106,14 @@ impl Sheet {
         let values: Vec<String> = STATES
             .iter()
             .enumerate()
-            .map(|(at, word)| format!("{at}={word}"))
+            .map(|(index, name)| format!("{index}={name}"))
             .collect();
-        let kind = "# TYPE patroni_postgres_state gauge";
-        text.replacen(kind, &format!("# Values: {}\n{kind}", values.join(", ")), 1)
+        let type_line = "# TYPE patroni_postgres_state gauge";
+        text.replacen(type_line, &format!("# Values: {}\n{type_line}", values.join(", ")), 1)
     }
 }
 
-/// A whole number as Prometheus wants it: exact up to 2^53, which no WAL position of ours reaches.
+/// Converts an integer to a sample value. Exact up to 2^53, which is beyond any realistic LSN.
 #[allow(clippy::cast_precision_loss)]
 pub(super) fn number(value: u64) -> f64 {
     value as f64

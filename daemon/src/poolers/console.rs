@@ -1,4 +1,4 @@
-//! The admin console of one PgBouncer: it speaks the simple query protocol and nothing else.
+//! A client for the PgBouncer admin console, which supports only the simple query protocol.
 
 use std::time::Duration;
 
@@ -8,30 +8,30 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::config::PgbouncerConfig;
 
-/// Why it did not do as it was told.
+/// A console command failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    /// The connection, or its answer.
+    /// The connection or the command failed.
     #[error("{0}")]
     Console(#[from] tokio_postgres::Error),
-    /// Not in time.
-    #[error("no answer within {0:?}")]
+    /// The command timed out.
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
-    /// The address in the configuration.
-    #[error("`{0}` is not host:port")]
+    /// The configured address is invalid.
+    #[error("invalid address `{0}`, expected host:port")]
     Address(String),
-    /// Its clients keep their server for as long as they are connected.
+    /// With session pooling, clients keep their server connection until they disconnect.
     #[error(
-        "pool_mode is session {of}: a pause would last until its clients disconnect \
-         (use transaction or statement)"
+        "pool_mode is session {of}: PAUSE would wait until all clients disconnect (use \
+         transaction or statement)"
     )]
     SessionPooling {
-        /// Where that is said.
+        /// Where `pool_mode` is set: by default, for a database or for a user.
         of: String,
     },
 }
 
-/// One console; the session lasts as long as one command.
+/// The admin console of one PgBouncer. Each operation opens its own connection.
 #[derive(Clone, Debug)]
 pub(super) struct Console {
     /// `host:port`.
@@ -57,17 +57,17 @@ impl Console {
         Ok(Console { address, login })
     }
 
-    /// New transactions wait; returns when no server connection is in use any more.
+    /// Holds new transactions and returns once no server connection is in use.
     pub(super) async fn pause(&self, limit: Duration) -> Result<(), Error> {
         self.within(limit, async |client| {
             refuse_session_pooling(client).await?;
-            // Paused already: by an earlier attempt, or by an operator who resumes it again.
+            // An earlier attempt or an operator may already have paused it.
             said(client, "PAUSE", "already suspended/paused").await
         })
         .await
     }
 
-    /// What waited goes on, with new connections to wherever the servers are now.
+    /// Resumes the waiting clients on new server connections.
     pub(super) async fn resume(&self, limit: Duration) -> Result<(), Error> {
         self.within(limit, async |client| {
             said(client, "RESUME", "not paused").await
@@ -75,7 +75,8 @@ impl Console {
         .await
     }
 
-    /// Reads its configuration again, and leaves servers that it leads to no more as soon as their transactions are over.
+    /// Reloads the configuration and closes the existing server connections as their transactions
+    /// end.
     pub(super) async fn lead_anew(&self, limit: Duration) -> Result<(), Error> {
         self.within(limit, async |client| {
             client.batch_execute("RELOAD").await?;
@@ -84,7 +85,8 @@ impl Console {
         .await
     }
 
-    /// Whether all its databases are at this address, `host:port`, so that nobody else has to find the primary for it.
+    /// Whether all databases point directly at `primary` (`host:port`), with no load balancer in
+    /// between.
     pub(super) async fn leads_to(&self, primary: &str, limit: Duration) -> Result<bool, Error> {
         self.within(limit, async |client| {
             let databases = rows(client, "SHOW DATABASES").await?;
@@ -92,13 +94,13 @@ impl Console {
                 .iter()
                 .filter(|row| row.get("name") != Some("pgbouncer"))
                 .peekable();
-            let is_there = |row: &SimpleQueryRow| {
-                let place = row.get("host").zip(row.get("port"));
+            let is_primary = |row: &SimpleQueryRow| {
+                let host_port = row.get("host").zip(row.get("port"));
                 let address =
-                    place.and_then(|(host, port)| Address::new(host, port.parse().ok()?).ok());
+                    host_port.and_then(|(host, port)| Address::new(host, port.parse().ok()?).ok());
                 address.is_some_and(|address| primary.parse() == Ok(address))
             };
-            Ok(others.peek().is_some() && others.all(is_there))
+            Ok(others.peek().is_some() && others.all(is_primary))
         })
         .await
     }
@@ -108,31 +110,31 @@ impl Console {
         limit: Duration,
         work: impl AsyncFnOnce(&Client) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let asked = async {
+        let session = async {
             let (client, connection) = self.login.connect(NoTls).await?;
             let driver = tokio::spawn(async move { drop(connection.await) });
             let outcome = work(&client).await;
             driver.abort();
             outcome
         };
-        timeout(limit, asked)
+        timeout(limit, session)
             .await
             .unwrap_or(Err(Error::TimedOut(limit)))
     }
 }
 
-/// Runs a command; that it is so already is no error.
+/// Runs a command, ignoring an error whose message contains `already`.
 async fn said(client: &Client, command: &str, already: &str) -> Result<(), Error> {
     match client.batch_execute(command).await {
         Ok(()) => Ok(()),
         Err(error) => match error.as_db_error() {
-            Some(answer) if answer.message().contains(already) => Ok(()),
+            Some(response) if response.message().contains(already) => Ok(()),
             _ => Err(error.into()),
         },
     }
 }
 
-/// The default, what a database says for itself, and what a user does.
+/// Fails if session pooling is in effect by default, for a database or for a user.
 async fn refuse_session_pooling(client: &Client) -> Result<(), Error> {
     let is_session = |mode: Option<&str>| mode == Some("session");
     let mut default = false;
@@ -150,9 +152,9 @@ async fn refuse_session_pooling(client: &Client) -> Result<(), Error> {
     }
     for row in databases {
         let name = row.get("name").unwrap_or_default();
-        let own = row.get("pool_mode").filter(|mode| !mode.is_empty());
-        let is_so = own.map_or(default, |mode| is_session(Some(mode)));
-        if is_so {
+        let database_mode = row.get("pool_mode").filter(|mode| !mode.is_empty());
+        let uses_session_mode = database_mode.map_or(default, |mode| is_session(Some(mode)));
+        if uses_session_mode {
             let of = format!("for database {name}");
             return Err(Error::SessionPooling { of });
         }
@@ -167,8 +169,8 @@ async fn refuse_session_pooling(client: &Client) -> Result<(), Error> {
 }
 
 async fn rows(client: &Client, command: &str) -> Result<Vec<SimpleQueryRow>, Error> {
-    let answer = client.simple_query(command).await?;
-    let rows = answer.into_iter().filter_map(|message| match message {
+    let response = client.simple_query(command).await?;
+    let rows = response.into_iter().filter_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some(row),
         _ => None,
     });

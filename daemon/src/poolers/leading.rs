@@ -1,5 +1,7 @@
-//! A PgBouncer on this host that leads to the primary without a load balancer: its configuration includes a file that says
-//! where the primary is, and that is written anew whenever another one lets clients in.
+//! Points a PgBouncer on this host at the primary, without a load balancer.
+//!
+//! PgBouncer's configuration includes a file with the primary's address, which is rewritten
+//! whenever a new primary starts accepting clients.
 
 use std::fs;
 use std::io;
@@ -17,40 +19,40 @@ use crate::board::Board;
 use super::console::{Console, Error};
 use super::has_open_primary;
 
-/// One command to the console of this host.
+/// The timeout of one console command.
 const LIMIT: Duration = Duration::from_secs(2);
-/// After a failure. One that is started meanwhile reads the file itself.
+/// The delay before a retry. A PgBouncer that starts in the meantime reads the file itself.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// The PgBouncer and its file.
+/// The local PgBouncer and its include file.
 pub(super) struct Leading {
     pub(super) console: Console,
     pub(super) file: PathBuf,
 }
 
 impl Leading {
-    /// Until the daemon ends.
+    /// Tracks the primary until shutdown.
     pub(super) async fn follow(
         self,
-        mut board: watch::Receiver<Arc<Board>>,
+        mut local_status: watch::Receiver<Arc<Board>>,
         clock: fn() -> Moment,
     ) {
-        let mut told: Option<String> = None;
+        let mut current: Option<String> = None;
         let mut has_failed = false;
         loop {
-            let now = Arc::clone(&board.borrow_and_update());
-            let primary = primary_address(&now, clock()).filter(|it| told.as_ref() != Some(it));
+            let latest = Arc::clone(&local_status.borrow_and_update());
+            let primary = primary_address(&latest, clock()).filter(|address| current.as_ref() != Some(address));
             if let Some(primary) = primary {
                 match self.lead_to(&primary).await {
                     Ok(()) => {
-                        tracing::info!(primary, "PgBouncer of this host leads to the primary");
-                        (told, has_failed) = (Some(primary), false);
+                        tracing::info!(primary, "local PgBouncer now points to the primary");
+                        (current, has_failed) = (Some(primary), false);
                     }
-                    Err(why) => {
+                    Err(error) => {
                         if !has_failed {
                             tracing::warn!(
-                                why,
-                                "PgBouncer of this host does not lead to the primary yet"
+                                error,
+                                "could not point the local PgBouncer to the primary; retrying"
                             );
                         }
                         has_failed = true;
@@ -59,7 +61,7 @@ impl Leading {
                 }
                 continue;
             }
-            if board.changed().await.is_err() {
+            if local_status.changed().await.is_err() {
                 return;
             }
         }
@@ -67,23 +69,24 @@ impl Leading {
 
     async fn lead_to(&self, primary: &str) -> Result<(), String> {
         let file = self.file.clone();
-        let text = databases(primary).ok_or_else(|| format!("{primary} is not host:port"))?;
+        let text = databases(primary).ok_or_else(|| format!("invalid primary address {primary}, expected host:port"))?;
         let written = tokio::task::spawn_blocking(move || replace(&file, &text)).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
-        written.map_err(|error| format!("{}: {error}", self.file.display()))?;
-        let told: Result<(), Error> = self.console.lead_anew(LIMIT).await;
-        told.map_err(|error| format!("{}: {error}", self.console.address))
+        written.map_err(|error| format!("could not write {}: {error}", self.file.display()))?;
+        let reloaded: Result<(), Error> = self.console.lead_anew(LIMIT).await;
+        reloaded.map_err(|error| format!("could not reload PgBouncer at {}: {error}", self.console.address))
     }
 }
 
-/// Where clients are let in to write.
-pub(super) fn primary_address(board: &Board, now: Moment) -> Option<String> {
-    let holder = &board.state.granted()?.holder;
-    let member = board.state.members.get(holder)?;
-    has_open_primary(board, now).then(|| member.addresses.postgres.clone())
+/// Returns the address of the primary if it accepts clients.
+pub(super) fn primary_address(local_status: &Board, now: Moment) -> Option<String> {
+    let holder = &local_status.state.granted()?.holder;
+    let member = local_status.state.members.get(holder)?;
+    has_open_primary(local_status, now).then(|| member.addresses.postgres.clone())
 }
 
-/// Every database that its configuration does not name itself.
+/// Renders the include file: a fallback entry for all databases that PgBouncer's configuration does
+/// not list.
 fn databases(primary: &str) -> Option<String> {
     let address: Address = primary.parse().ok()?;
     let (host, port) = (address.host(), address.port());
@@ -92,7 +95,7 @@ fn databases(primary: &str) -> Option<String> {
     ))
 }
 
-/// Whole or not at all; readable for whoever PgBouncer runs as.
+/// Replaces the file atomically, with default permissions so that PgBouncer's user can read it.
 fn replace(file: &PathBuf, text: &str) -> io::Result<()> {
     let temporary = file.with_extension("new");
     fs::write(&temporary, text)?;

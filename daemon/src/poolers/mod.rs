@@ -1,9 +1,11 @@
-//! PgBouncers that are paused around a planned switchover: their clients wait and notice nothing else.
+//! Pauses PgBouncer during a switchover, so that its clients see only a delay.
 //!
-//! The old primary's daemon pauses them just before writers are fenced, and resumes them when the request has
-//! ended and a primary is open. Nothing may leave one paused: a note on disk says that they may be, from before
-//! the first PAUSE until every one has answered RESUME; a daemon that finds the note at its start resumes them.
-//! And whoever becomes primary resumes them too: the old one's host may be gone.
+//! The old primary's daemon pauses the instances just before writes are stopped, and resumes them
+//! once the request has ended and a primary accepts clients. Two safeguards keep an instance from
+//! staying paused:
+//! - A marker file exists from before the first PAUSE until every instance has acknowledged RESUME.
+//!   A daemon that finds it at startup resumes them.
+//! - Every new primary also resumes them, because the old primary's host may be down.
 
 mod console;
 mod leading;
@@ -26,37 +28,42 @@ use crate::config::PgbouncerConfig;
 use console::Console;
 use leading::Leading;
 
-/// The name of the note in the state directory.
+/// The name of the marker file in the state directory.
 const NOTE: &str = "pgbouncers-paused";
-/// They are resumed after this whatever has become of the request: clients that wait longer would rather have
-/// an error. Longer than a switchover takes, shorter than PgBouncer's `query_wait_timeout` of 120 s.
+/// The instances are resumed after this time regardless of the request, because an error is better
+/// than a longer wait. Longer than a switchover, but shorter than PgBouncer's `query_wait_timeout`
+/// of 120 s.
 const LONGEST: Duration = Duration::from_secs(30);
-/// One RESUME.
+/// The timeout of one RESUME.
 const RESUME_LIMIT: Duration = Duration::from_secs(2);
-/// Between two attempts.
+/// The delay between RESUME attempts.
 const RESUME_AGAIN: Duration = Duration::from_millis(300);
-/// One that has not answered for so long was stopped; started anew it is not paused.
+/// An instance that has not responded for this long is assumed to have stopped; it is not paused
+/// when it restarts.
 const GIVEN_UP: Duration = Duration::from_secs(600);
-/// A load balancer between PgBouncer and the primary sees the new one with its next check: with ours every 200 ms
-/// while a server is down. A client that comes to PgBouncer before that gets an error.
+/// Time for a load balancer between PgBouncer and PostgreSQL to detect the new primary; the sample
+/// configuration checks every 200 ms while a server is down. Clients resumed earlier would get an
+/// error.
 const SETTLE: Duration = Duration::from_millis(800);
-/// Whoever becomes primary leaves it to the old one for so long.
+/// How long a new primary lets the old primary resume the instances before doing so itself.
 const LEFT_TO_THE_OLD: Duration = Duration::from_secs(5);
-/// How often it is looked whether the primary is open.
+/// Interval at which to check whether the primary accepts clients.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// All of them; cheap to clone, and without any every call returns at once.
+/// The configured PgBouncer instances; cheap to clone. With none configured, every method returns
+/// immediately.
 #[derive(Clone, Default)]
 pub struct Poolers(Option<Arc<Inner>>);
 
 struct Inner {
-    /// A command at a time to each: a late RESUME must not follow the PAUSE of the next request.
+    /// One command at a time per instance, so that a late RESUME cannot follow the PAUSE of the
+    /// next request.
     consoles: Vec<Mutex<Console>>,
     pause_limit: Duration,
-    /// The one of this host, if it leads to the primary itself.
+    /// The instance on this host, if it points directly at the primary.
     local: std::sync::Mutex<Option<Leading>>,
     note: PathBuf,
-    /// For which request they are, or may be, paused.
+    /// The request for which the instances are, or may be, paused.
     held: watch::Sender<Option<Held>>,
 }
 
@@ -67,10 +74,11 @@ struct Held {
 }
 
 impl Poolers {
-    /// Those of the configuration; found paused by an earlier daemon they are resumed.
+    /// Sets up the configured instances. If an earlier daemon left them paused, they are resumed
+    /// after [`Self::start`].
     ///
     /// # Errors
-    /// An address that cannot be one, or a note that cannot be read.
+    /// An address is invalid or the marker file could not be read.
     pub fn open(config: Option<&PgbouncerConfig>, state_dir: &Path) -> anyhow::Result<Poolers> {
         let Some(config) = config else {
             return Ok(Poolers::default());
@@ -83,9 +91,9 @@ impl Poolers {
                 file: local.include_file.clone(),
             })
         });
-        let note = state_dir.join(NOTE);
-        // Half a note names no request that is known, and is as good: whatever is paused is resumed.
-        let found = match fs::read(&note) {
+        let marker = state_dir.join(NOTE);
+        // A partially written marker names no known request, which also leads to a resume.
+        let interrupted_pause = match fs::read(&marker) {
             Ok(bytes) => Some(Held {
                 request: RequestId(String::from_utf8_lossy(&bytes).into_owned()),
                 since: Instant::now(),
@@ -97,30 +105,30 @@ impl Poolers {
             consoles: consoles.collect::<Result<_, _>>()?,
             pause_limit: config.pause_limit,
             local: std::sync::Mutex::new(local.transpose()?),
-            note,
-            held: watch::Sender::new(found),
+            note: marker,
+            held: watch::Sender::new(interrupted_pause),
         }))))
     }
 
-    /// Pauses all, for no longer than the limit. One that cannot be paused holds nothing up: its clients' sessions
-    /// end as they would without it.
+    /// Pauses all instances, waiting at most the pause limit. A failure does not block the
+    /// switchover; the sessions of that instance are terminated as they would be without PgBouncer.
     pub async fn pause(&self, request: &RequestId) {
         let Some(inner) = &self.0 else {
             return;
         };
         let begin = Instant::now();
         let deadline = begin + inner.pause_limit;
-        // Not even a disk that stands still holds a switchover up.
-        let noted = timeout_at(deadline, inner.write_note(request)).await;
-        if let Err(error) = noted.unwrap_or_else(|_| Err(anyhow::anyhow!("not in time"))) {
-            tracing::warn!(%error, "PgBouncers are not paused: the note of it could not be written");
+        // A stalled disk must not block the switchover.
+        let written = timeout_at(deadline, inner.write_note(request)).await;
+        if let Err(error) = written.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out"))) {
+            tracing::warn!(%error, "not pausing PgBouncer: could not write the pause marker file");
             return;
         }
         inner.held.send_replace(Some(Held {
             request: request.clone(),
             since: begin,
         }));
-        let each = inner.consoles.iter().map(async |console| {
+        let attempts = inner.consoles.iter().map(async |console| {
             let Ok(console) = timeout_at(deadline, console.lock()).await else {
                 return false;
             };
@@ -129,66 +137,67 @@ impl Poolers {
                 Ok(()) => true,
                 Err(error) => {
                     let pgbouncer = console.address.as_str();
-                    tracing::warn!(pgbouncer, %error, "not paused before the switchover");
+                    tracing::warn!(pgbouncer, %error, "could not pause PgBouncer before the switchover");
                     false
                 }
             }
         });
-        let paused = join_all(each).await.into_iter().filter(|it| *it).count();
+        let paused = join_all(attempts).await.into_iter().filter(|is_paused| *is_paused).count();
         let (all, ms) = (inner.consoles.len(), begin.elapsed().as_millis());
         tracing::info!(%request, paused, all, ms, "PgBouncers are paused");
     }
 
-    /// Resumes them whenever it is time, until the daemon ends.
-    pub fn start(&self, board: watch::Receiver<Arc<Board>>, clock: fn() -> Moment) {
+    /// Spawns the tasks that resume the instances and update the local one until shutdown.
+    pub fn start(&self, local_status: watch::Receiver<Arc<Board>>, clock: fn() -> Moment) {
         if let Some(inner) = self.0.clone() {
             let local = inner.local.lock().ok().and_then(|mut local| local.take());
             if let Some(local) = local {
-                tokio::spawn(local.follow(board.clone(), clock));
+                tokio::spawn(local.follow(local_status.clone(), clock));
             }
-            let keeper = Arc::clone(&inner);
-            let seen = board.clone();
-            tokio::spawn(async move { keeper.keep(seen, clock).await });
-            tokio::spawn(async move { inner.resume_as_primary(board).await });
+            let resumer = Arc::clone(&inner);
+            let receiver = local_status.clone();
+            tokio::spawn(async move { resumer.keep(receiver, clock).await });
+            tokio::spawn(async move { inner.resume_as_primary(local_status).await });
         }
     }
 }
 
 impl Inner {
-    async fn keep(&self, board: watch::Receiver<Arc<Board>>, clock: fn() -> Moment) {
+    async fn keep(&self, local_status: watch::Receiver<Arc<Board>>, clock: fn() -> Moment) {
         let mut held = self.held.subscribe();
         loop {
-            let Ok(now) = held.wait_for(Option::is_some).await.map(|it| it.clone()) else {
+            let Ok(active) = held.wait_for(Option::is_some).await.map(|pause| pause.clone()) else {
                 return;
             };
-            let Some(now) = now else { continue };
-            let is_time = || {
-                let board = board.borrow().clone();
-                now.since.elapsed() >= LONGEST
-                    || is_over(&board.state, &now.request)
-                        && !is_moving(&board.state)
-                        && has_open_primary(&board, clock())
+            let Some(active) = active else { continue };
+            let should_resume = || {
+                let local_status = local_status.borrow().clone();
+                active.since.elapsed() >= LONGEST
+                    || is_over(&local_status.state, &active.request)
+                        && !is_moving(&local_status.state)
+                        && has_open_primary(&local_status, clock())
             };
-            if !is_time() {
+            if !should_resume() {
                 sleep(LOOK).await;
                 continue;
             }
-            let primary = leading::primary_address(&board.borrow(), clock());
-            let each = self.consoles.iter().map(async |console| {
+            let primary = leading::primary_address(&local_status.borrow(), clock());
+            let attempts = self.consoles.iter().map(async |console| {
                 self.settle(console, primary.as_deref()).await;
-                // The next hand-over may have begun, or the new primary may be gone.
-                is_time() && self.resume(console, &now).await
+                // Check again: another switchover may have started, or the new primary may have
+                // failed.
+                should_resume() && self.resume(console, &active).await
             });
-            if join_all(each).await.into_iter().all(|is_done| is_done) {
-                self.forget(&now).await;
+            if join_all(attempts).await.into_iter().all(|is_done| is_done) {
+                self.forget(&active).await;
             }
         }
     }
 
-    /// Until a client that this one lets through comes to the primary: at once when its own configuration says where that
-    /// is, else when whoever stands in between must have noticed.
+    /// Waits until this instance would route clients to the primary: as soon as it points there
+    /// directly, otherwise after the time that a load balancer needs.
     async fn settle(&self, console: &Mutex<Console>, primary: Option<&str>) {
-        let looked = async {
+        let direct_route = async {
             let primary = primary?;
             let console = console.lock().await.clone();
             while !console.leads_to(primary, RESUME_LIMIT).await.ok()? {
@@ -197,87 +206,89 @@ impl Inner {
             Some(())
         };
         let begin = Instant::now();
-        if !matches!(timeout(SETTLE, looked).await, Ok(Some(()))) {
+        if !matches!(timeout(SETTLE, direct_route).await, Ok(Some(()))) {
             sleep(SETTLE.saturating_sub(begin.elapsed())).await;
         }
     }
 
-    /// Whoever has become primary resumes what an old one may have left behind: each epoch once, and not because
-    /// this daemon was started anew.
-    async fn resume_as_primary(&self, mut board: watch::Receiver<Arc<Board>>) {
-        let mut told = Epoch::NONE;
+    /// After this member becomes primary, resumes any instances that the old primary left paused.
+    /// Runs once per new epoch, and not merely because the daemon restarted.
+    async fn resume_as_primary(&self, mut local_status: watch::Receiver<Arc<Board>>) {
+        let mut handled_epoch = Epoch::NONE;
         let mut opened = None;
         loop {
-            let now = Arc::clone(&board.borrow_and_update());
-            if told == Epoch::NONE {
-                told = now.state.epoch();
+            let latest = Arc::clone(&local_status.borrow_and_update());
+            if handled_epoch == Epoch::NONE {
+                handled_epoch = latest.state.epoch();
             }
-            let reign = open_reign_here(&now).filter(|epoch| *epoch > told);
-            opened = reign.map(|epoch| match opened {
+            let new_epoch = open_reign_here(&latest).filter(|epoch| *epoch > handled_epoch);
+            opened = new_epoch.map(|epoch| match opened {
                 Some((known, since)) if known == epoch => (epoch, since),
                 _ => (epoch, Instant::now()),
             });
             if let Some((epoch, since)) = opened
                 && since.elapsed() >= LEFT_TO_THE_OLD
-                && !is_moving(&now.state)
+                && !is_moving(&latest.state)
                 && (self.resume_left_behind().await || since.elapsed() > GIVEN_UP)
             {
-                told = epoch;
+                handled_epoch = epoch;
             }
-            let again = async {
+            let retry = async {
                 match opened {
                     Some(_) => sleep(RESUME_AGAIN).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                changed = board.changed() => if changed.is_err() { return },
-                () = again => {}
+                changed = local_status.changed() => if changed.is_err() { return },
+                () = retry => {}
             }
         }
     }
 
-    /// None that is paused for a hand-over of this member's own. Whether all the others have answered.
+    /// Resumes the instances unless this member has paused them for its own switchover. Returns
+    /// whether no RESUME failed.
     async fn resume_left_behind(&self) -> bool {
-        let each = self.consoles.iter().map(async |console| {
+        let attempts = self.consoles.iter().map(async |console| {
             let console = console.lock().await;
             if self.held.borrow().is_some() {
                 return true;
             }
-            let told = console.resume(RESUME_LIMIT).await;
-            if let Err(error) = &told {
+            let result = console.resume(RESUME_LIMIT).await;
+            if let Err(error) = &result {
                 let pgbouncer = console.address.as_str();
-                tracing::debug!(pgbouncer, %error, "not told yet that there is a new primary");
+                tracing::debug!(pgbouncer, %error, "could not resume PgBouncer after the promotion; retrying");
             }
-            told.is_ok()
+            result.is_ok()
         });
-        join_all(each).await.into_iter().all(|is_told| is_told)
+        join_all(attempts).await.into_iter().all(|is_resumed| is_resumed)
     }
 
-    /// True when it is resumed, or given up; false when it is paused for another request by now.
-    async fn resume(&self, console: &Mutex<Console>, now: &Held) -> bool {
+    /// Retries RESUME. Returns true on success or after giving up, and false if the instance has
+    /// since been paused for another request.
+    async fn resume(&self, console: &Mutex<Console>, active: &Held) -> bool {
         let begin = Instant::now();
         let mut has_failed = false;
         loop {
             let console = console.lock().await;
-            if self.held.borrow().as_ref() != Some(now) {
+            if self.held.borrow().as_ref() != Some(active) {
                 return false;
             }
             let pgbouncer = console.address.as_str();
             let error = match console.resume(RESUME_LIMIT).await {
                 Ok(()) => {
-                    let ms = now.since.elapsed().as_millis();
-                    tracing::info!(pgbouncer, ms, request = %now.request, "PgBouncer is resumed");
+                    let ms = active.since.elapsed().as_millis();
+                    tracing::info!(pgbouncer, ms, request = %active.request, "PgBouncer is resumed");
                     return true;
                 }
                 Err(error) => error,
             };
             if begin.elapsed() > GIVEN_UP {
-                tracing::error!(pgbouncer, %error, "PgBouncer could not be resumed: RESUME by hand if it runs");
+                tracing::error!(pgbouncer, %error, "could not resume PgBouncer; if it is running, issue RESUME manually");
                 return true;
             }
             if !has_failed {
-                tracing::warn!(pgbouncer, %error, "PgBouncer is not resumed yet; it is tried again");
+                tracing::warn!(pgbouncer, %error, "could not resume PgBouncer; retrying");
             }
             has_failed = true;
             drop(console);
@@ -286,62 +297,62 @@ impl Inner {
     }
 
     async fn write_note(&self, request: &RequestId) -> anyhow::Result<()> {
-        let (note, text) = (self.note.clone(), request.to_string());
+        let (marker, text) = (self.note.clone(), request.to_string());
         let written = tokio::task::spawn_blocking(move || -> io::Result<()> {
-            let mut file = File::create(&note)?;
+            let mut file = File::create(&marker)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            note.parent()
-                .map_or(Ok(()), |place| File::open(place)?.sync_all())
+            marker.parent()
+                .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
         });
         Ok(written.await??)
     }
 
-    async fn forget(&self, now: &Held) {
-        let note = self.note.clone();
+    async fn forget(&self, active: &Held) {
+        let marker = self.note.clone();
         self.held.send_if_modified(|held| {
-            let is_mine = held.as_ref() == Some(now);
+            let is_mine = held.as_ref() == Some(active);
             if is_mine {
                 *held = None;
             }
             is_mine
         });
-        let removed = tokio::task::spawn_blocking(move || fs::remove_file(note)).await;
+        let removed = tokio::task::spawn_blocking(move || fs::remove_file(marker)).await;
         if !matches!(removed, Ok(Ok(()))) {
-            tracing::warn!("the note that PgBouncers may be paused could not be removed");
+            tracing::warn!("could not remove the PgBouncer pause marker file");
         }
     }
 }
 
-/// The epoch under which this member is primary, once clients are let in.
-fn open_reign_here(board: &Board) -> Option<Epoch> {
-    let reign = board.state.granted()?;
-    let is_open = matches!(&board.own.postgres, PostgresStatus::Primary(it) if it.is_open);
-    (reign.is_activated && reign.holder == board.me && is_open).then_some(reign.epoch)
+/// Returns the epoch in which this member is the primary, once it accepts clients.
+fn open_reign_here(local_status: &Board) -> Option<Epoch> {
+    let epoch_state = local_status.state.granted()?;
+    let is_open = matches!(&local_status.own.postgres, PostgresStatus::Primary(primary) if primary.is_open);
+    (epoch_state.is_activated && epoch_state.holder == local_status.me && is_open).then_some(epoch_state.epoch)
 }
 
-/// A hand-over is under way: whoever began it has paused, or is about to, and a RESUME in the middle of it sends
-/// clients to a server that lets nobody in.
+/// Whether a switchover or failover request is in progress. Its initiator has paused the instances
+/// or is about to, and a RESUME now would send clients to a server that rejects them.
 fn is_moving(state: &ClusterState) -> bool {
     let mut open = state.open_requests().into_iter();
     open.any(|request| request.kind.moves_primary())
 }
 
-/// The request has ended, or is not known any more.
+/// Whether the request has ended or is no longer in the cluster state.
 fn is_over(state: &ClusterState, request: &RequestId) -> bool {
-    state.requests.get(request).is_none_or(|it| !it.is_open())
+    state.requests.get(request).is_none_or(|stored| !stored.is_open())
 }
 
-/// Whoever resumes too early sends clients to a closed gate.
-fn has_open_primary(board: &Board, now: Moment) -> bool {
-    let Some(reign) = board.state.granted().filter(|reign| reign.is_activated) else {
+/// Whether the primary accepts clients. Resuming any earlier would have their connections rejected.
+fn has_open_primary(local_status: &Board, now: Moment) -> bool {
+    let Some(epoch_state) = local_status.state.granted().filter(|epoch_state| epoch_state.is_activated) else {
         return false;
     };
-    board.look(now, |view| {
-        let report = view.fresh(&reign.holder);
+    local_status.look(now, |view| {
+        let report = view.fresh(&epoch_state.holder);
         report.is_some_and(|report| {
             matches!(&report.postgres, PostgresStatus::Primary(primary)
-                if primary.is_open && primary.timeline == reign.timeline)
+                if primary.is_open && primary.timeline == epoch_state.timeline)
         })
     })
 }

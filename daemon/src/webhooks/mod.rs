@@ -1,8 +1,8 @@
-//! Events sent to somebody else's HTTP endpoint, by whoever leads.
+//! Sends cluster events from the Raft leader to external HTTP endpoints.
 //!
-//! A change of the leader loses none: the new one begins with what happened in the minute before, under the
-//! same ids, so that a receiver can tell what it has. Each endpoint has a queue of its own; a slow one delays
-//! nobody.
+//! So that a leader change loses no events, a new leader resends those of the last minute with the
+//! same ids, which lets receivers deduplicate. Each endpoint has its own queue, so a slow one does
+//! not delay the others.
 
 pub mod payload;
 
@@ -21,45 +21,46 @@ use crate::config::{WebhookConfig, WebhookFormat};
 
 use payload::{Source, body, is_end, severity};
 
-/// Events that wait for one endpoint; newer ones are dropped, and said so.
+/// Capacity of each endpoint's queue. Further events are dropped with a warning.
 const WAITING: usize = 256;
-/// What a leader before may not have sent.
+/// How far back a new leader resends events that its predecessor may have missed.
 const BEFORE: Duration = Duration::from_secs(60);
-/// One attempt.
+/// The timeout of one delivery attempt.
 const LIMIT: Duration = Duration::from_secs(10);
-/// The first pause between two attempts; each is twice as long, up to the longest.
+/// The initial delay between attempts; it doubles up to `MAX_RETRY_DELAY`.
 const AGAIN: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// What could not be delivered for so long is given up.
+/// An event that could not be delivered within this time is dropped.
 const GIVEN_UP: Duration = Duration::from_secs(600);
 
-/// Sends what happens from now on to each of them, as long as this member leads.
+/// Starts the tasks that send events to each webhook while this member is the Raft leader.
 ///
 /// # Errors
-/// No HTTP client can be made.
+/// The HTTP client could not be built.
 pub fn start(
     hooks: &[WebhookConfig],
-    board: &watch::Receiver<Arc<Board>>,
+    local_status: &watch::Receiver<Arc<Board>>,
 ) -> Result<(), reqwest::Error> {
     if hooks.is_empty() {
         return Ok(());
     }
-    // Installed already where clusterd runs; the client cannot be made without.
+    // The client needs a crypto provider. In clusterd one is already installed, so the error is
+    // ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().timeout(LIMIT).build()?;
     for hook in hooks {
-        let (queue, waiting) = mpsc::channel(WAITING);
+        let (queue, receiver) = mpsc::channel(WAITING);
         let sender = Sender {
             hook: hook.clone(),
             client: client.clone(),
         };
-        tokio::spawn(sender.run(waiting));
-        tokio::spawn(follow(hook.clone(), board.clone(), queue));
+        tokio::spawn(sender.run(receiver));
+        tokio::spawn(follow(hook.clone(), local_status.clone(), queue));
     }
     Ok(())
 }
 
-/// One event, with what its cluster is called.
+/// An event with the name and id of its cluster.
 struct Told {
     cluster: String,
     id: String,
@@ -68,44 +69,45 @@ struct Told {
 
 async fn follow(
     hook: WebhookConfig,
-    mut board: watch::Receiver<Arc<Board>>,
+    mut local_status: watch::Receiver<Arc<Board>>,
     queue: mpsc::Sender<Told>,
 ) {
-    // The last that was told; none while somebody else leads.
-    let mut told: Option<u64> = None;
+    // The index of the last event handled; `None` while this member is not the leader.
+    let mut last_index: Option<u64> = None;
     loop {
-        let now = Arc::clone(&board.borrow_and_update());
-        if !now.raft.is_ready_leader {
-            told = None;
-        } else if let Some(identity) = &now.state.identity {
-            let after = told.unwrap_or_else(|| a_minute_ago(&now.state));
+        let latest = Arc::clone(&local_status.borrow_and_update());
+        if !latest.raft.is_ready_leader {
+            last_index = None;
+        } else if let Some(identity) = &latest.state.identity {
+            let after = last_index.unwrap_or_else(|| a_minute_ago(&latest.state));
             let mut newest = after;
-            for event in events_after(&now.state, after) {
+            for event in events_after(&latest.state, after) {
                 newest = event.index;
                 if severity(&event) < hook.least && !is_end(&event) {
                     continue;
                 }
-                let it = Told {
+                let notification = Told {
                     cluster: identity.name.to_string(),
                     id: identity.id.to_string(),
                     event,
                 };
-                if queue.try_send(it).is_err() {
+                if queue.try_send(notification).is_err() {
                     tracing::warn!(
                         webhook = hook.name,
-                        "events are dropped: {WAITING} wait for the endpoint"
+                        "dropping a webhook event: the queue of {WAITING} events is full"
                     );
                 }
             }
-            told = Some(newest);
+            last_index = Some(newest);
         }
-        if board.changed().await.is_err() {
+        if local_status.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// The index after which the events of the last minute begin, by the clocks that wrote them.
+/// Returns the index that precedes the events of the last minute, according to their recorded
+/// timestamps.
 fn a_minute_ago(state: &ClusterState) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let since = now.unwrap_or_default().saturating_sub(BEFORE).as_millis();
@@ -119,40 +121,40 @@ struct Sender {
     client: reqwest::Client,
 }
 
-/// What came of one attempt.
+/// The result of one delivery attempt.
 enum Outcome {
     Delivered,
-    /// It will not be taken: the endpoint says so.
+    /// The endpoint rejected the event permanently.
     Refused(String),
-    /// Perhaps later.
+    /// The attempt failed and may be retried.
     Later(String),
 }
 
 impl Sender {
-    async fn run(self, mut waiting: mpsc::Receiver<Told>) {
-        while let Some(told) = waiting.recv().await {
-            self.deliver(&told).await;
+    async fn run(self, mut receiver: mpsc::Receiver<Told>) {
+        while let Some(notification) = receiver.recv().await {
+            self.deliver(&notification).await;
         }
     }
 
-    async fn deliver(&self, told: &Told) {
+    async fn deliver(&self, notification: &Told) {
         let begin = Instant::now();
         let (mut pause, webhook) = (AGAIN, self.hook.name.as_str());
         loop {
-            let index = told.event.index;
-            match self.post(told).await {
+            let index = notification.event.index;
+            match self.post(notification).await {
                 Outcome::Delivered => return,
-                Outcome::Refused(why) => {
-                    tracing::error!(webhook, index, why, "an event was refused");
+                Outcome::Refused(error) => {
+                    tracing::error!(webhook, index, error, "webhook endpoint rejected an event");
                     return;
                 }
-                Outcome::Later(why) if begin.elapsed() > GIVEN_UP => {
-                    tracing::error!(webhook, index, why, "an event could not be delivered");
+                Outcome::Later(error) if begin.elapsed() > GIVEN_UP => {
+                    tracing::error!(webhook, index, error, "could not deliver a webhook event; giving up");
                     return;
                 }
-                Outcome::Later(why) => {
+                Outcome::Later(error) => {
                     if pause == AGAIN {
-                        tracing::warn!(webhook, index, why, "not delivered yet; it is tried again");
+                        tracing::warn!(webhook, index, error, "could not deliver a webhook event; retrying");
                     }
                 }
             }
@@ -161,13 +163,13 @@ impl Sender {
         }
     }
 
-    async fn post(&self, told: &Told) -> Outcome {
+    async fn post(&self, notification: &Told) -> Outcome {
         let source = Source {
-            cluster: &told.cluster,
-            id: &told.id,
+            cluster: &notification.cluster,
+            id: &notification.id,
         };
         let key = self.hook.key.as_ref().map_or("", |key| key.expose());
-        let (path, body) = body(self.hook.format, key, source, &told.event);
+        let (path, body) = body(self.hook.format, key, source, &notification.event);
         let mut request = self
             .client
             .post(format!("{}{path}", self.hook.url))
@@ -179,18 +181,18 @@ impl Sender {
             WebhookFormat::Json | WebhookFormat::Pagerduty => request,
         };
         match request.send().await {
-            Ok(answer) if answer.status().is_success() => Outcome::Delivered,
-            Ok(answer) if is_final(answer.status()) => {
-                Outcome::Refused(answer.status().to_string())
+            Ok(response) if response.status().is_success() => Outcome::Delivered,
+            Ok(response) if is_final(response.status()) => {
+                Outcome::Refused(response.status().to_string())
             }
-            Ok(answer) => Outcome::Later(answer.status().to_string()),
-            // Its address may hold a key.
+            Ok(response) => Outcome::Later(response.status().to_string()),
+            // The URL may contain a key.
             Err(error) => Outcome::Later(error.without_url().to_string()),
         }
     }
 }
 
-/// The same request will not do later either.
+/// Whether retrying the same request would fail again.
 fn is_final(status: StatusCode) -> bool {
     status.is_client_error()
         && status != StatusCode::TOO_MANY_REQUESTS

@@ -1,40 +1,16 @@
-//! What is sent for one event: how grave it is, and the body as each receiver wants it.
+//! The severity of an event, and the request body for each webhook format.
 
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
 use crate::api::events::{json as event_json, time as event_time};
+pub use crate::config::Severity;
 use crate::config::WebhookFormat;
 
-/// How grave an event is.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
-)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Something was done.
-    Info,
-    /// Something was not done, or is not as it should be.
-    Warning,
-    /// Nobody can write.
-    Critical,
-}
-
-impl Severity {
-    /// As configuration and bodies have it.
-    pub fn word(self) -> &'static str {
-        match self {
-            Severity::Info => "info",
-            Severity::Warning => "warning",
-            Severity::Critical => "critical",
-        }
-    }
-}
-
-/// Reasons for which a primary is taken away on purpose, as `revoked` has them.
+/// The reasons of a `revoked` event that indicate a planned change of primary.
 const PLANNED: &[&str] = &["switchover", "failover", "restart", "restore"];
 
-/// How grave this one is.
+/// Returns the severity of an event.
 pub fn severity(event: &v1::Event) -> Severity {
     match event.what.as_str() {
         "revoked" if !PLANNED.contains(&event.reason.as_str()) => Severity::Critical,
@@ -47,17 +23,17 @@ pub fn severity(event: &v1::Event) -> Severity {
     }
 }
 
-/// It ends what a critical one began.
+/// Whether the event resolves the outage that a critical event reported.
 pub fn is_end(event: &v1::Event) -> bool {
     event.what == "activated"
 }
 
-/// Of which cluster an event is.
+/// The cluster that an event belongs to.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
-    /// Its name.
+    /// The cluster name.
     pub cluster: &'a str,
-    /// Its id.
+    /// The cluster id.
     pub id: &'a str,
 }
 
@@ -72,7 +48,8 @@ fn summary(source: Source<'_>, event: &v1::Event) -> String {
     text
 }
 
-/// The same for an event that is sent twice, and for the beginning and the end of one outage.
+/// Returns the deduplication key, which is the same for a resent event and for the start and end of
+/// an outage.
 fn key(source: Source<'_>, event: &v1::Event) -> String {
     if severity(event) == Severity::Critical || is_end(event) {
         return format!("{}-no-primary", source.id);
@@ -80,7 +57,7 @@ fn key(source: Source<'_>, event: &v1::Event) -> String {
     format!("{}-{}", source.id, event.index)
 }
 
-/// The body for one receiver, and the path that is appended to its address.
+/// Returns the path to append to the webhook's URL, and the request body.
 pub fn body(
     format: WebhookFormat,
     routing_key: &str,
@@ -145,9 +122,9 @@ pub fn body(
     }
 }
 
-/// No longer than the receiver takes. Unit: characters.
-fn cut(text: &str, most: usize) -> String {
-    text.chars().take(most).collect()
+/// Truncates `text` to the receiver's limit, in characters.
+fn cut(text: &str, max_chars: usize) -> String {
+    text.chars().take(max_chars).collect()
 }
 
 #[cfg(test)]
@@ -174,7 +151,7 @@ mod tests {
 
     #[test]
     fn an_outage_is_critical_a_planned_move_is_not() {
-        for (what, reason, wanted) in [
+        for (what, reason, expected) in [
             ("revoked", "primary-silent", Severity::Critical),
             ("revoked", "switchover", Severity::Info),
             ("activated", "", Severity::Info),
@@ -189,15 +166,15 @@ mod tests {
             ("backup-failed", "no space", Severity::Warning),
             ("members-missing", "of n1", Severity::Critical),
         ] {
-            assert_eq!(severity(&event(what, reason)), wanted, "{what} {reason}");
+            assert_eq!(severity(&event(what, reason)), expected, "{what} {reason}");
         }
     }
 
     #[test]
     fn pagerduty_is_told_of_the_beginning_and_the_end_under_one_key() {
-        let tell = |it: &v1::Event| body(WebhookFormat::Pagerduty, "R1", SOURCE, it).1;
-        let begin = tell(&event("revoked", "primary-silent"));
-        let end = tell(&event("activated", ""));
+        let payload = |sent: &v1::Event| body(WebhookFormat::Pagerduty, "R1", SOURCE, sent).1;
+        let begin = payload(&event("revoked", "primary-silent"));
+        let end = payload(&event("activated", ""));
         assert_eq!(begin["event_action"], "trigger");
         assert_eq!(begin["routing_key"], "R1");
         assert_eq!(begin["payload"]["severity"], "critical");
@@ -207,20 +184,20 @@ mod tests {
         );
         assert_eq!(end["event_action"], "resolve");
         assert_eq!(begin["dedup_key"], end["dedup_key"]);
-        let other = tell(&event("schedule-dropped", "too late"));
+        let other = payload(&event("schedule-dropped", "too late"));
         assert_eq!(other["dedup_key"], "c1-17");
     }
 
     #[test]
     fn opsgenie_gets_an_alert_it_can_close() {
-        let tell = |it: &v1::Event| body(WebhookFormat::Opsgenie, "", SOURCE, it);
-        let (path, begin) = tell(&event("revoked", &"x".repeat(200)));
+        let payload = |sent: &v1::Event| body(WebhookFormat::Opsgenie, "", SOURCE, sent);
+        let (path, begin) = payload(&event("revoked", &"x".repeat(200)));
         assert_eq!(
             (path.as_str(), begin["priority"].as_str()),
             ("", Some("P1"))
         );
         assert_eq!(begin["message"].as_str().map(str::len), Some(130));
-        let (path, _) = tell(&event("activated", ""));
+        let (path, _) = payload(&event("activated", ""));
         assert_eq!(path, "/c1-no-primary/close?identifierType=alias");
     }
 

@@ -1,4 +1,4 @@
-//! A base backup on its way, told until it is stored.
+//! Runs a base backup and streams its progress to the client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,57 +9,58 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::replies::backup;
-use crate::api::{BackupControl, BackupProgress, BackupWish};
+use crate::api::backup_control::{BackupControl, BackupProgress, BackupWish};
 
-/// In the metadata of a refusal: the member that can. `clusterctl` knows the same word.
+/// Error metadata key naming the only member that can take the backup. `clusterctl` reads the same
+/// key.
 const ONLY_MEMBER: &str = "clusterd-only-member";
 
-/// How often it is told how far it is.
+/// Interval between progress messages.
 const TELL_EVERY: Duration = Duration::from_millis(500);
 
-/// Takes one. Whoever listens may go: it does not end with him.
+/// Takes a backup in a separate task, so that it continues if the client disconnects.
 pub(super) fn take(
     backups: Arc<dyn BackupControl>,
     by: String,
-    wish: BackupWish,
+    backup_type: BackupWish,
 ) -> ReceiverStream<Result<v1::Backup, Status>> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        let taking = backups.create(&by, wish);
-        tokio::pin!(taking);
+        let creating = backups.create(&by, backup_type);
+        tokio::pin!(creating);
         let mut tick = tokio::time::interval(TELL_EVERY);
-        let taken = loop {
+        let result = loop {
             tokio::select! {
-                taken = &mut taking => break taken,
+                result = &mut creating => break result,
                 _ = tick.tick() => {
-                    // A slow reader sees the next one.
-                    if let (Some(now), Ok(place)) = (backups.progress(), sender.try_reserve()) {
-                        place.send(Ok(under_way(now)));
+                    // Skip this update if the client has not read the previous one.
+                    if let (Some(progress), Ok(permit)) = (backups.progress(), sender.try_reserve()) {
+                        permit.send(Ok(under_way(progress)));
                     }
                 }
             }
         };
-        let last = taken.map(|it| backup(&it.entry()));
-        let last = last.map_err(|why| refusal(why, backups.as_ref()));
+        let last = result.map(|manifest| backup(&manifest.entry()));
+        let last = last.map_err(|error| refusal(error, backups.as_ref()));
         let _ = sender.send(last).await;
     });
     ReceiverStream::new(receiver)
 }
 
-fn refusal(why: String, backups: &dyn BackupControl) -> Status {
-    let mut refused = Status::failed_precondition(why);
+fn refusal(error: String, backups: &dyn BackupControl) -> Status {
+    let mut status = Status::failed_precondition(error);
     let only = backups.only_taker().map(|name| name.as_str().parse());
     if let Some(Ok(name)) = only {
-        refused.metadata_mut().insert(ONLY_MEMBER, name);
+        status.metadata_mut().insert(ONLY_MEMBER, name);
     }
-    refused
+    status
 }
 
-fn under_way(now: BackupProgress) -> v1::Backup {
+fn under_way(progress: BackupProgress) -> v1::Backup {
     v1::Backup {
         progress: Some(v1::BackupProgress {
-            stored_bytes: now.stored_bytes,
-            total_bytes: now.total_bytes,
+            stored_bytes: progress.stored_bytes,
+            total_bytes: progress.total_bytes,
         }),
         ..v1::Backup::default()
     }

@@ -1,4 +1,4 @@
-//! Who is a member: what was asked for, checked against what the answering member knows, as a command. Pure.
+//! Validates membership requests against the local status and turns them into commands.
 
 use cluster_core::change::Command;
 use cluster_core::model::MemberKind;
@@ -10,97 +10,100 @@ use super::{invalid, topology};
 use crate::board::Board;
 use crate::wire;
 
-/// A change of the members, and what it means.
+/// A membership command and the description returned to the client.
 pub(super) struct Wanted {
     pub command: Command,
     pub text: String,
     pub dry_run: bool,
 }
 
-pub(super) fn add(board: &Board, asked: v1::AddMemberRequest) -> Result<Wanted, Status> {
-    let member = wire::member_name("member", &asked.member).map_err(invalid)?;
-    if board.state.identity.is_none() {
-        // Whoever asks goes on to the next member.
-        let why = format!("{} belongs to no cluster itself", board.me);
-        return Err(Status::unavailable(why));
+pub(super) fn add(local_status: &Board, params: v1::AddMemberRequest) -> Result<Wanted, Status> {
+    let member = wire::member_name("member", &params.member).map_err(invalid)?;
+    if local_status.state.identity.is_none() {
+        // On `UNAVAILABLE` the client tries the next member.
+        let message = format!("{} is not a member of any cluster", local_status.me);
+        return Err(Status::unavailable(message));
     }
-    let joiner = board.joiners.iter().find(|it| it.name == member);
+    let joiner = local_status.joiners.iter().find(|joiner| joiner.name == member);
     let (peer, kind) = match joiner {
-        _ if !asked.peer.is_empty() && asked.is_witness => (asked.peer, MemberKind::Witness),
-        _ if !asked.peer.is_empty() => (asked.peer, MemberKind::Database),
+        _ if !params.peer.is_empty() && params.is_witness => (params.peer, MemberKind::Witness),
+        _ if !params.peer.is_empty() => (params.peer, MemberKind::Database),
         Some(joiner) => (joiner.peer.clone(), joiner.kind),
         None => {
             return Err(Status::failed_precondition(format!(
-                "{member} has not asked {} to be let in: start clusterd there, with this cluster's members and \
-                 itself in the list of its config file, or name its address with --peer",
-                board.me
+                "{member} has not sent a join request to {}; start clusterd on {member} with \
+                 the existing members and {member} listed in its configuration file, or give \
+                 its address with --peer",
+                local_status.me
             )));
         }
     };
     check(&peer)?;
-    let votes = board.raft.voters.len() + 1;
+    let voters = local_status.raft.voters.len() + 1;
     Ok(Wanted {
         text: format!(
-            "{member} joins from {peer}; {votes} voters then, of which {} may be lost",
-            (votes - 1) / 2
+            "{member} joins from {peer}; the cluster then has {voters} voters and tolerates \
+             the loss of {}",
+            (voters - 1) / 2
         ),
         command: Command::AddMember {
             member,
             kind,
             peer,
-            by: asked.by,
+            by: params.by,
         },
-        dry_run: asked.dry_run,
+        dry_run: params.dry_run,
     })
 }
 
 pub(super) fn remove(
-    board: &Board,
+    local_status: &Board,
     now: Moment,
-    asked: v1::RemoveMemberRequest,
+    params: v1::RemoveMemberRequest,
 ) -> Result<Wanted, Status> {
-    let member = wire::member_name("member", &asked.member).map_err(invalid)?;
-    let all = topology::members(board, now);
-    if all.iter().any(|it| *it.name == member && it.is_fresh) {
+    let member = wire::member_name("member", &params.member).map_err(invalid)?;
+    let all = topology::members(local_status, now);
+    if all.iter().any(|facts| *facts.name == member && facts.is_fresh) {
         return Err(Status::failed_precondition(format!(
-            "{member} is alive: end it first, on its host (`clusterctl local leave`, then `systemctl disable --now \
-             clusterd clusterd-guard`)"
+            "{member} is still running; stop it on its host first (`clusterctl local leave`, \
+             then `systemctl disable --now clusterd clusterd-guard`)"
         )));
     }
-    let votes = all.len().saturating_sub(1);
+    let voters = all.len().saturating_sub(1);
     Ok(Wanted {
         text: format!(
-            "{member} is forgotten; {votes} voters are left, of which {} may be lost",
-            votes.saturating_sub(1) / 2
+            "{member} is removed; the cluster then has {voters} voters and tolerates the loss \
+             of {}",
+            voters.saturating_sub(1) / 2
         ),
         command: Command::RemoveMember {
             member,
-            force: asked.force,
-            by: asked.by,
+            force: params.force,
+            by: params.by,
         },
-        dry_run: asked.dry_run,
+        dry_run: params.dry_run,
     })
 }
 
 pub(super) fn replace(
-    board: &Board,
+    local_status: &Board,
     now: Moment,
-    asked: v1::ReplaceMemberRequest,
+    params: v1::ReplaceMemberRequest,
 ) -> Result<Wanted, Status> {
-    let member = wire::member_name("member", &asked.member).map_err(invalid)?;
-    let known = board.state.members.get(&member);
-    let peer = match known {
-        Some(known) if asked.peer.is_empty() => known.addresses.peer.clone(),
-        Some(_) | None => asked.peer,
+    let member = wire::member_name("member", &params.member).map_err(invalid)?;
+    let existing = local_status.state.members.get(&member);
+    let peer = match existing {
+        Some(existing) if params.peer.is_empty() => existing.addresses.peer.clone(),
+        Some(_) | None => params.peer,
     };
-    if let Some(known) = known {
+    if let Some(existing) = existing {
         check(&peer)?;
-        let node = board.look(now, |view| view.fresh(&member).map(|report| report.node));
-        // The last report of a host that was wiped a moment ago is still fresh.
-        let mut joiners = board.joiners.iter();
+        let node = local_status.look(now, |view| view.fresh(&member).map(|report| report.node));
+        // A host that was just wiped still has a fresh report from before the wipe.
+        let mut joiners = local_status.joiners.iter();
         let is_wiped =
-            joiners.any(|joiner| joiner.name == member && joiner.peer == known.addresses.peer);
-        if node == Some(known.node) && !is_wiped {
+            joiners.any(|joiner| joiner.name == member && joiner.peer == existing.addresses.peer);
+        if node == Some(existing.node) && !is_wiped {
             return Err(Status::failed_precondition(format!(
                 "{member} is running with its Raft store intact. To re-clone its data, run `clusterctl reinit \
                  {member}`; to replace the host, stop clusterd there first"
@@ -112,9 +115,9 @@ pub(super) fn replace(
         command: Command::ReplaceMember {
             member,
             peer,
-            by: asked.by,
+            by: params.by,
         },
-        dry_run: asked.dry_run,
+        dry_run: params.dry_run,
     })
 }
 
@@ -122,7 +125,7 @@ fn check(peer: &str) -> Result<(), Status> {
     match topology::host_and_port(peer) {
         Some(_) => Ok(()),
         None => Err(Status::invalid_argument(format!(
-            "peer: `{peer}` is no host:port"
+            "peer: invalid address `{peer}`, expected host:port"
         ))),
     }
 }

@@ -1,5 +1,6 @@
-//! gRPC for clusterctl: translate, propose, watch, answer. Any member answers; changes travel to
-//! the leader through the same proposal everybody uses.
+//! The gRPC admin service used by `clusterctl`.
+//!
+//! Any member can serve a request; changes are forwarded to the Raft leader as ordinary proposals.
 
 mod backups;
 mod members;
@@ -20,8 +21,10 @@ use tonic::{Request, Response, Status};
 use super::asks::{Asks, new_request_id};
 use super::settings::Wish;
 use super::topology::{self, DsnRole};
+use super::backup_control::BackupControl;
+use super::local_control::{Collected, LocalControl};
 use super::{
-    BackupControl, Collected, LocalControl, documents, explain, objectives, settings, status,
+    documents, explain, objectives, settings, status,
 };
 use crate::board::{Foresight, LeaseView, TrySettings};
 use crate::secret::AdminToken;
@@ -31,24 +34,24 @@ use refusals::{NO_REPOSITORY, invalid, refused};
 pub(super) use refusals::{authorize, not_proposed};
 use replies::{backup, changed, send_progress};
 
-/// Longest anything is waited for, whatever the client says.
+/// Upper limit on the wait time that a client may request.
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 3600);
 
-/// The admin service.
+/// The gRPC admin service.
 pub struct AdminService {
-    /// The board, and the way to propose.
+    /// Reads the local status and proposes commands.
     pub asks: Asks,
-    /// The lease.
+    /// The local view of the lease.
     pub lease: Arc<dyn LeaseView>,
-    /// What can be done to this member alone.
+    /// Operations on this member only.
     pub local: Arc<dyn LocalControl>,
-    /// What every member's PostgreSQL says to settings.
+    /// Validates settings against PostgreSQL on every member.
     pub try_settings: Arc<dyn TrySettings>,
-    /// What the cluster would decide.
+    /// Predicts the outcome of a failover.
     pub foresight: Arc<dyn Foresight>,
-    /// None without a repository.
+    /// Backup operations; `None` if no repository is configured.
     pub backups: Option<Arc<dyn BackupControl>>,
-    /// The shared token; none refuses every change.
+    /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
 }
 
@@ -68,24 +71,24 @@ impl AdminService {
         self.authorize(request)
     }
 
-    /// Proposes, or with `dry_run` only says what proposing would answer.
+    /// Proposes `command`, or with `dry_run` only checks whether it would be accepted.
     async fn change(&self, command: Command, dry_run: bool) -> Result<(), Status> {
         if dry_run {
             return self
                 .asks
                 .rehearse(command)
                 .map(|_| ())
-                .map_err(|why| refused(&why));
+                .map_err(|error| refused(&error));
         }
         self.asks.propose(command).await.map_err(not_proposed)
     }
 
     async fn change_members(
         &self,
-        wanted: members::Wanted,
+        membership_change: members::Wanted,
     ) -> Result<Response<v1::ChangeReply>, Status> {
-        self.change(wanted.command, wanted.dry_run).await?;
-        Ok(changed(wanted.text))
+        self.change(membership_change.command, membership_change.dry_run).await?;
+        Ok(changed(membership_change.text))
     }
 }
 
@@ -95,24 +98,24 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         _request: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::Status>, Status> {
-        let board = self.asks.board();
-        let mut found = status::of(&board, self.lease.as_ref(), self.foresight.as_ref());
+        let local_status = self.asks.board();
+        let mut reply = status::of(&local_status, self.lease.as_ref(), self.foresight.as_ref());
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
-        let judged = objectives::of(&board, self.lease.now(), wall.unwrap_or_default());
-        found.objectives = objectives::encode(judged);
-        Ok(Response::new(found))
+        let evaluated = objectives::of(&local_status, self.lease.now(), wall.unwrap_or_default());
+        reply.objectives = objectives::encode(evaluated);
+        Ok(Response::new(reply))
     }
 
     async fn get_history(
         &self,
         request: Request<v1::GetHistoryRequest>,
     ) -> Result<Response<v1::History>, Status> {
-        let board = self.asks.board();
+        let local_status = self.asks.board();
         let limit = match request.into_inner().limit {
             0 => usize::MAX,
             limit => limit as usize,
         };
-        let all = &board.state.history;
+        let all = &local_status.state.history;
         let entries = all[all.len().saturating_sub(limit)..]
             .iter()
             .map(wire::history)
@@ -126,13 +129,13 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::Explanation>, Status> {
         let name = request.into_inner().member;
         if !name.is_empty() {
-            let board = self.asks.board();
-            let status = status::of(&board, self.lease.as_ref(), self.foresight.as_ref());
-            let member = status.members.iter().find(|it| it.name == name);
+            let local_status = self.asks.board();
+            let status = status::of(&local_status, self.lease.as_ref(), self.foresight.as_ref());
+            let member = status.members.iter().find(|member| member.name == name);
             let Some(member) = member else {
-                let known: Vec<&str> = status.members.iter().map(|it| it.name.as_str()).collect();
+                let known: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
                 return Err(Status::failed_precondition(format!(
-                    "there is no member {name} (there are: {})",
+                    "member {name} does not exist (members: {})",
                     known.join(", ")
                 )));
             };
@@ -156,16 +159,16 @@ impl v1::admin_server::Admin for AdminService {
             "replica" => DsnRole::Replica,
             other => {
                 return Err(Status::invalid_argument(format!(
-                    "role: `{other}` is none (expected any, primary or replica)"
+                    "role: invalid value `{other}`, expected any, primary or replica"
                 )));
             }
         };
-        let board = self.asks.board();
-        let dsn = topology::dsn(&board, self.lease.now(), role)
-            .ok_or_else(|| Status::unavailable("there is nothing to connect to"))?;
+        let local_status = self.asks.board();
+        let dsn = topology::dsn(&local_status, self.lease.now(), role)
+            .ok_or_else(|| Status::unavailable("no PostgreSQL server is available"))?;
         Ok(Response::new(v1::Dsn {
             dsn,
-            epoch: board.state.epoch().0,
+            epoch: local_status.state.epoch().0,
         }))
     }
 
@@ -173,11 +176,11 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         _request: Request<v1::VersionRequest>,
     ) -> Result<Response<v1::Version>, Status> {
-        let board = self.asks.board();
+        let local_status = self.asks.board();
         Ok(Response::new(v1::Version {
             version: documents::VERSION.to_owned(),
-            member: board.me.to_string(),
-            server_version: board.own.server_version,
+            member: local_status.me.to_string(),
+            server_version: local_status.own.server_version,
         }))
     }
 
@@ -185,11 +188,11 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         _request: Request<v1::LocalMayRestartRequest>,
     ) -> Result<Response<v1::LocalMayRestartReply>, Status> {
-        let board = self.asks.board();
-        let all = topology::members(&board, self.lease.now());
-        let (may, text) = match topology::voters(&board, &all).may_restart() {
+        let local_status = self.asks.board();
+        let all = topology::members(&local_status, self.lease.now());
+        let (may, text) = match topology::voters(&local_status, &all).may_restart() {
             Ok(text) => (true, text),
-            Err(why) => (false, why),
+            Err(reason) => (false, reason),
         };
         Ok(Response::new(v1::LocalMayRestartReply { may, text }))
     }
@@ -198,8 +201,8 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         _request: Request<v1::GetSettingsRequest>,
     ) -> Result<Response<v1::SettingsReply>, Status> {
-        let board = self.asks.board();
-        let state = &board.state;
+        let local_status = self.asks.board();
+        let state = &local_status.state;
         let priorities = state.databases().map(|(name, _)| v1::SyncPriority {
             member: name.to_string(),
             priority: state.sync_priority(name),
@@ -230,16 +233,16 @@ impl v1::admin_server::Admin for AdminService {
         } = request.into_inner();
         let assignments: Vec<Assignment> = assignments
             .into_iter()
-            .map(|one| Assignment {
-                key: one.key,
-                value: one.value,
-                member: (!one.member.is_empty()).then_some(one.member),
+            .map(|assignment| Assignment {
+                key: assignment.key,
+                value: assignment.value,
+                member: (!assignment.member.is_empty()).then_some(assignment.member),
             })
             .collect();
-        let wish = match (restore_revision, replaces) {
+        let update = match (restore_revision, replaces) {
             (Some(_), _) if !assignments.is_empty() => {
                 return Err(Status::invalid_argument(
-                    "either assignments or a revision to go back to",
+                    "assignments cannot be combined with a revision to restore",
                 ));
             }
             (Some(revision), _) => Wish::Restore(revision),
@@ -251,13 +254,13 @@ impl v1::admin_server::Admin for AdminService {
             None => by,
         };
         let now = self.lease.now();
-        let tried = self.try_settings.as_ref();
-        let planned = settings::plan(&self.asks, tried, now, &wish, expected_revision)
+        let validator = self.try_settings.as_ref();
+        let planned = settings::plan(&self.asks, validator, now, &update, expected_revision)
             .await
             .map_err(|problems| Status::failed_precondition(problems.join("\n")))?;
         if !dry_run {
-            let done = settings::carry_out(&self.asks, &planned, &by).await;
-            done.map_err(not_proposed)?;
+            let result = settings::carry_out(&self.asks, &planned, &by).await;
+            result.map_err(not_proposed)?;
         }
         Ok(Response::new(v1::ChangeSettingsReply {
             changes: planned.changes,
@@ -275,18 +278,18 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::AskRequest>,
     ) -> Result<Response<Self::AskStream>, Status> {
         self.authorize(&request)?;
-        let asked = request.into_inner();
-        let kind = wire::decode_kind(asked.kind).map_err(invalid)?;
+        let params = request.into_inner();
+        let kind = wire::decode_kind(params.kind).map_err(invalid)?;
         let expected =
-            wire::optional_name("expected_primary", &asked.expected_primary).map_err(invalid)?;
+            wire::optional_name("expected_primary", &params.expected_primary).map_err(invalid)?;
         if let Some(expected) = expected
             && self.asks.holder().as_ref() != Some(&expected)
         {
             return Err(Status::failed_precondition(format!(
-                "{expected} is not the primary now (see `clusterctl list`)"
+                "{expected} is not the current primary (see `clusterctl list`)"
             )));
         }
-        let id = match asked.request_id.as_str() {
+        let id = match params.request_id.as_str() {
             "" => new_request_id(),
             id if id.len() > 64 => {
                 return Err(Status::invalid_argument("request_id: longer than 64 bytes"));
@@ -296,9 +299,9 @@ impl v1::admin_server::Admin for AdminService {
         let command = Command::Ask {
             id: id.clone(),
             kind: kind.clone(),
-            by: asked.by,
+            by: params.by,
         };
-        self.change(command, asked.dry_run).await?;
+        self.change(command, params.dry_run).await?;
         let first = v1::AskProgress {
             request_id: id.to_string(),
             step: v1::RequestStep::Accepted.into(),
@@ -306,8 +309,8 @@ impl v1::admin_server::Admin for AdminService {
             epoch: self.asks.board().state.epoch().0,
             ..v1::AskProgress::default()
         };
-        if asked.dry_run || asked.wait_ms == 0 {
-            let notes = if asked.dry_run {
+        if params.dry_run || params.wait_ms == 0 {
+            let notes = if params.dry_run {
                 {
                     status::notes(
                         &self.asks.board(),
@@ -322,9 +325,9 @@ impl v1::admin_server::Admin for AdminService {
             let only = Ok(v1::AskProgress { notes, ..first });
             return Ok(Response::new(Box::pin(tokio_stream::once(only))));
         }
-        let limit = Duration::from_millis(u64::from(asked.wait_ms)).min(LONGEST_WAIT);
+        let limit = Duration::from_millis(u64::from(params.wait_ms)).min(LONGEST_WAIT);
         let progress = self.asks.watch(id, limit);
-        // Steps are few, and a slow reader sees the newest: nothing piles up.
+        // A small buffer is enough: a request has few steps, and a slow client skips to the latest.
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
         tokio::spawn(send_progress(self.asks.clone(), kind, progress, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -338,7 +341,8 @@ impl v1::admin_server::Admin for AdminService {
         let v1::PauseRequest { by, dry_run } = request.into_inner();
         self.change(Command::Pause { by }, dry_run).await?;
         Ok(changed(
-            "the cluster takes no automatic action until it is resumed",
+            "the cluster is paused: no automatic failover or other automatic action until it \
+             is resumed",
         ))
     }
 
@@ -349,7 +353,7 @@ impl v1::admin_server::Admin for AdminService {
         self.authorize(&request)?;
         let v1::ResumeRequest { by, dry_run } = request.into_inner();
         self.change(Command::Resume { by }, dry_run).await?;
-        Ok(changed("the cluster acts by itself again"))
+        Ok(changed("the cluster is resumed: automatic actions are enabled"))
     }
 
     async fn add_member(
@@ -357,8 +361,8 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::AddMemberRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
-        let wanted = members::add(&self.asks.board(), request.into_inner())?;
-        self.change_members(wanted).await
+        let membership_change = members::add(&self.asks.board(), request.into_inner())?;
+        self.change_members(membership_change).await
     }
 
     async fn remove_member(
@@ -366,9 +370,9 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
-        let board = self.asks.board();
-        let wanted = members::remove(&board, self.lease.now(), request.into_inner())?;
-        self.change_members(wanted).await
+        let local_status = self.asks.board();
+        let membership_change = members::remove(&local_status, self.lease.now(), request.into_inner())?;
+        self.change_members(membership_change).await
     }
 
     async fn replace_member(
@@ -376,8 +380,8 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::ReplaceMemberRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
-        let wanted = members::replace(&self.asks.board(), self.lease.now(), request.into_inner())?;
-        self.change_members(wanted).await
+        let membership_change = members::replace(&self.asks.board(), self.lease.now(), request.into_inner())?;
+        self.change_members(membership_change).await
     }
 
     async fn cancel_request(
@@ -389,7 +393,7 @@ impl v1::admin_server::Admin for AdminService {
         let outcome = RequestOutcome::Failed {
             why: format!("cancelled by {by}"),
         };
-        let text = format!("request {request_id} is taken back");
+        let text = format!("request {request_id} is cancelled");
         self.change(
             Command::End {
                 id: RequestId(request_id),
@@ -411,7 +415,7 @@ impl v1::admin_server::Admin for AdminService {
             .set_log_level(&level)
             .map_err(Status::invalid_argument)?;
         Ok(changed(format!(
-            "this member logs at {level} until it is restarted"
+            "log level of this member set to {level} until the next restart"
         )))
     }
 
@@ -434,9 +438,9 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::LocalCollectRequest>,
     ) -> Result<Response<v1::LocalCollectReply>, Status> {
         self.authorize(&request)?;
-        let also = request.into_inner().also.into_iter();
-        let also = also.map(|file| (file.name, file.text)).collect();
-        let Collected { files, problems } = self.local.collect(also).await;
+        let extra_files = request.into_inner().also.into_iter();
+        let extra_files = extra_files.map(|file| (file.name, file.text)).collect();
+        let Collected { files, problems } = self.local.collect(extra_files).await;
         let files = files
             .into_iter()
             .map(|(name, text)| v1::CollectedFile { name, text });
@@ -454,11 +458,11 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<Self::CreateBackupStream>, Status> {
         self.authorize(&request)?;
         let request = request.into_inner();
-        let (wish, by) = (backups::requested_type(&request)?, request.by);
+        let (backup_type, by) = (backups::requested_type(&request)?, request.by);
         let Some(backups) = self.backups.clone() else {
             return Err(Status::failed_precondition(NO_REPOSITORY));
         };
-        Ok(Response::new(Box::pin(backups::take(backups, by, wish))))
+        Ok(Response::new(Box::pin(backups::take(backups, by, backup_type))))
     }
 
     async fn list_backups(
@@ -468,11 +472,11 @@ impl v1::admin_server::Admin for AdminService {
         let Some(backups) = &self.backups else {
             return Err(Status::failed_precondition(NO_REPOSITORY));
         };
-        let found = backups.list().await;
+        let listing = backups.list().await;
         Ok(Response::new(v1::ListBackupsReply {
-            backups: found.backups.iter().map(backup).collect(),
-            repository: found.repository,
-            not_read: found.not_read,
+            backups: listing.backups.iter().map(backup).collect(),
+            repository: listing.repository,
+            not_read: listing.not_read,
         }))
     }
 }

@@ -1,4 +1,4 @@
-//! What is refused, with gRPC's code for it.
+//! Token authorization, and the mapping of errors to gRPC status codes.
 
 use cluster_core::change::Rejected;
 use tonic::{Request, Status};
@@ -12,22 +12,22 @@ pub(super) fn invalid(error: wire::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-pub(super) fn refused(why: &Rejected) -> Status {
-    Status::failed_precondition(why.to_string())
+pub(super) fn refused(rejection: &Rejected) -> Status {
+    Status::failed_precondition(rejection.to_string())
 }
 
 pub(in crate::api) fn not_proposed(error: ProposeError) -> Status {
     match error {
-        ProposeError::Rejected(why) => refused(&why),
+        ProposeError::Rejected(rejection) => refused(&rejection),
         error @ ProposeError::NoLeader(_) => Status::unavailable(error.to_string()),
         error @ ProposeError::Unknown => Status::deadline_exceeded(error.to_string()),
     }
 }
 
 pub(super) const NO_REPOSITORY: &str =
-    "this member has no repository of backups (table [backup] of its config file)";
+    "this member has no backup repository (see [backup] in its configuration file)";
 
-/// Whether a request shows the cluster's token.
+/// Checks that a request comes from an allowed address and carries the admin token.
 pub(in crate::api) fn authorize<T>(
     token: Option<&AdminToken>,
     request: &Request<T>,
@@ -43,12 +43,12 @@ pub(in crate::api) fn authorize<T>(
         .get("authorization")
         .and_then(|value| value.to_str().ok())
         .ok_or_else(|| {
-            Status::unauthenticated("this needs the cluster's token (see --token-file)")
+            Status::unauthenticated("this operation requires the admin token (see --token-file)")
         })?;
     match bearer(given) {
         Some(given) if token.is(given) => Ok(()),
         Some(_) | None => Err(Status::permission_denied(
-            "the token is not the one this member was given",
+            "the token does not match this member's admin token",
         )),
     }
 }

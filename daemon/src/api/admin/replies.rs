@@ -1,4 +1,4 @@
-//! What is answered: a change, a backup, and the steps of a request as they come.
+//! Builds the replies of the admin service.
 
 use cluster_core::model::request::Step;
 use cluster_core::model::{CataloguedBackup, RequestKind};
@@ -29,9 +29,9 @@ pub(super) fn backup(backup: &CataloguedBackup) -> v1::Backup {
     }
 }
 
-/// Sends every step of a request until it ends, the client goes or the time is over.
+/// Streams the steps of a request until it ends, the client disconnects or the wait times out.
 pub(super) async fn send_progress(
-    asks: Asks,
+    cluster: Asks,
     kind: RequestKind,
     mut progress: Progress,
     sender: tokio::sync::mpsc::Sender<Result<v1::AskProgress, Status>>,
@@ -47,11 +47,11 @@ pub(super) async fn send_progress(
             let _ = sender.send(Err(Status::deadline_exceeded(text))).await;
             return;
         };
-        let board = asks.board();
+        let local_status = cluster.board();
         let (step, text) = wire::step(&request.step);
-        let about = request.target().or_else(|| kind.names());
-        let busy = about.and_then(|name| {
-            let report = board.reports.get(name).map(|seen| &seen.report);
+        let target = request.target().or_else(|| kind.names());
+        let busy = target.and_then(|name| {
+            let report = local_status.reports.get(name).map(|seen| &seen.report);
             report
                 .and_then(|report| report.busy.as_ref())
                 .map(wire::busy)
@@ -59,14 +59,14 @@ pub(super) async fn send_progress(
         let message = v1::AskProgress {
             request_id: request.id.to_string(),
             step: step.into(),
-            to: about.map(ToString::to_string).unwrap_or_default(),
+            to: target.map(ToString::to_string).unwrap_or_default(),
             text,
             notes: Vec::new(),
-            epoch: board.state.epoch().0,
+            epoch: local_status.state.epoch().0,
             busy,
         };
-        let is_over = matches!(request.step, Step::Ended(_));
-        if sender.send(Ok(message)).await.is_err() || is_over {
+        let has_ended = matches!(request.step, Step::Ended(_));
+        if sender.send(Ok(message)).await.is_err() || has_ended {
             return;
         }
     }

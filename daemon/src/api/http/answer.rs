@@ -1,20 +1,20 @@
-//! An answer before it becomes a response, and the headers of every answer.
+//! The reply type of the HTTP handlers, and the headers common to all responses.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use serde_json::Value;
 
-/// Carries the epoch on every answer.
+/// The header that carries the current epoch in every response.
 pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("x-clusterd-epoch");
 
-/// An answer before it becomes a response.
+/// A handler's reply, before the common headers are added.
 pub(in crate::api) struct Answer {
     pub(in crate::api) code: StatusCode,
     pub(super) kind: &'static str,
     pub(super) body: String,
     pub(super) asks_for_token: bool,
-    /// Shown as the ETag.
+    /// The settings revision, sent as the `ETag`.
     pub(super) revision: Option<u64>,
 }
 
@@ -68,7 +68,7 @@ impl Answer {
 
 pub(super) fn common_headers(headers: &mut HeaderMap, epoch: u64) {
     headers.insert(EPOCH_HEADER, HeaderValue::from(epoch));
-    // Health is of this very moment: nobody on the way may keep it.
+    // A cached health check would route clients to the wrong member.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
 }
 

@@ -1,4 +1,6 @@
-//! Tells the handlers whether a client showed a certificate. One that is not signed by the authority never gets so far.
+//! Records whether an HTTPS client presented a certificate.
+//!
+//! A certificate that is not signed by the CA already fails the handshake.
 
 use std::future::Future;
 use std::io;
@@ -11,11 +13,11 @@ use axum_server::tls_rustls::RustlsAcceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower::Layer as _;
 
-/// Whether the connection that a request came over has a client's certificate.
+/// Request extension: whether the connection has a client certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct Certified(pub bool);
 
-/// Accepts TLS, and notes [`Certified`] with every request.
+/// A TLS acceptor that attaches [`HasClientCert`] to every request.
 #[derive(Clone, Debug)]
 pub struct CertifiedAcceptor(pub RustlsAcceptor);
 
@@ -34,9 +36,9 @@ where
         let accepting = self.0.accept(stream, service);
         Box::pin(async move {
             let (stream, service) = accepting.await?;
-            let shown = stream.get_ref().1.peer_certificates();
-            let certified = Certified(shown.is_some_and(|chain| !chain.is_empty()));
-            Ok((stream, Extension(certified).layer(service)))
+            let certificates = stream.get_ref().1.peer_certificates();
+            let has_cert = Certified(certificates.is_some_and(|chain| !chain.is_empty()));
+            Ok((stream, Extension(has_cert).layer(service)))
         })
     }
 }

@@ -1,4 +1,4 @@
-//! `/config`: the settings as one document.
+//! Handlers for `/config`, which exposes the settings as one JSON document.
 
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, header};
@@ -13,72 +13,73 @@ use super::answer::{Answer, unsupported};
 use super::{Http, first_segment};
 
 impl Http {
-    /// `PATCH /config`: a part of the settings' document; `PUT /config`: the whole. Answers with the whole.
-    /// `If-Match` with the revision that was read refuses it when somebody else was faster.
+    /// Handles `PATCH /config` (partial document) and `PUT /config` (full document), and returns
+    /// the full document. With `If-Match`, the change is rejected if the revision has changed since
+    /// it was read.
     pub(super) async fn configure(&self, request: Request) -> Answer {
         if first_segment(request.uri()) != "config" {
             return unsupported();
         }
         let replaces = *request.method() == Method::PUT;
-        let seen = request.headers().get(header::IF_MATCH).cloned();
+        let if_match = request.headers().get(header::IF_MATCH).cloned();
         let body = match self.authorized_body(request).await {
             Ok(body) => body,
-            Err(refused) => return refused,
+            Err(reply) => return reply,
         };
-        let bad = |problems: Vec<String>| {
+        let bad_request = |problems: Vec<String>| {
             Answer::text(
                 StatusCode::BAD_REQUEST,
                 format!("{}\n", problems.join("\n")),
             )
         };
         let Ok(body) = serde_json::from_slice(&body) else {
-            return bad(vec!["invalid JSON: an object is expected".to_owned()]);
+            return bad_request(vec!["invalid JSON: expected an object".to_owned()]);
         };
-        let expected = match seen.map(|it| revision(&it)) {
+        let expected = match if_match.map(|value| revision(&value)) {
             Some(None) => {
-                return bad(vec![
-                    "If-Match: the ETag of GET /config is expected".to_owned(),
+                return bad_request(vec![
+                    "If-Match: expected the ETag returned by GET /config".to_owned(),
                 ]);
             }
             Some(revision) => revision,
             None => None,
         };
-        let found = match config_document::assignments(&body) {
-            Ok(found) => found,
-            Err(problems) => return bad(problems),
+        let assignments = match config_document::assignments(&body) {
+            Ok(assignments) => assignments,
+            Err(problems) => return bad_request(problems),
         };
-        let wish = if replaces {
-            Wish::Replace(found)
+        let update = if replaces {
+            Wish::Replace(assignments)
         } else {
-            Wish::Assign(found)
+            Wish::Assign(assignments)
         };
-        let is = self.asks.board().state.settings_revision();
-        if expected.is_some_and(|expected| expected != is) {
+        let current = self.asks.board().state.settings_revision();
+        if expected.is_some_and(|expected| expected != current) {
             return moved(&Rejected::SettingsMoved {
                 expected: expected.unwrap_or_default(),
-                revision: is,
+                revision: current,
             });
         }
-        let (tried, now) = (self.try_settings.as_ref(), self.lease.now());
-        let planned = match settings::plan(&self.asks, tried, now, &wish, expected).await {
+        let (validator, now) = (self.try_settings.as_ref(), self.lease.now());
+        let planned = match settings::plan(&self.asks, validator, now, &update, expected).await {
             Ok(planned) => planned,
-            Err(problems) => return bad(problems),
+            Err(problems) => return bad_request(problems),
         };
         match settings::carry_out(&self.asks, &planned, "HTTP API").await {
             Ok(()) => configured(&planned.next, self.asks.board().state.settings_revision()),
-            Err(ProposeError::Rejected(why @ Rejected::SettingsMoved { .. })) => moved(&why),
-            Err(ProposeError::Rejected(why)) => bad(vec![why.to_string()]),
+            Err(ProposeError::Rejected(rejection @ Rejected::SettingsMoved { .. })) => moved(&rejection),
+            Err(ProposeError::Rejected(rejection)) => bad_request(vec![rejection.to_string()]),
             Err(error) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         }
     }
 }
 
-/// The revision in an `If-Match` header: a number, in quotes or not.
+/// Parses the revision in an `If-Match` header, with or without quotes.
 pub(super) fn revision(header: &HeaderValue) -> Option<u64> {
     header.to_str().ok()?.trim().trim_matches('"').parse().ok()
 }
 
-/// The document, with its revision as the ETag.
+/// Returns the settings document with its revision as the `ETag`.
 pub(super) fn configured(settings: &Settings, revision: u64) -> Answer {
     Answer {
         revision: Some(revision),
@@ -86,6 +87,6 @@ pub(super) fn configured(settings: &Settings, revision: u64) -> Answer {
     }
 }
 
-fn moved(why: &Rejected) -> Answer {
-    Answer::text(StatusCode::PRECONDITION_FAILED, why.to_string())
+fn moved(rejection: &Rejected) -> Answer {
+    Answer::text(StatusCode::PRECONDITION_FAILED, rejection.to_string())
 }

@@ -1,9 +1,11 @@
-//! HTTP, Patroni-compatible: routing, methods, codes and headers. Everything is answered from the
-//! board; only the five write endpoints and `PATCH /config` wait, and only for their own request.
+//! The Patroni-compatible HTTP API.
 //!
-//! Surprises kept for the configurations in the wild: the first path segment decides, an unknown
-//! path is 503 with the status body and never 404, and OPTIONS and HEAD on a health path answer
-//! with a code alone. Unlike Patroni, HEAD and OPTIONS on the other paths answer as GET.
+//! Reads are served from the local status. Only writes block, and only on their own request.
+//!
+//! Some Patroni quirks are kept because existing configurations rely on them: routing uses only the
+//! first path segment, an unknown path returns 503 with the status body instead of 404, and OPTIONS
+//! and HEAD on a health check endpoint return only a status code. Unlike in Patroni, HEAD and
+//! OPTIONS on other paths behave like GET.
 
 mod answer;
 mod certified;
@@ -20,7 +22,8 @@ use axum::response::{IntoResponse as _, Response};
 
 use super::asks::Asks;
 use super::documents;
-use super::events::{self, Followers, Start};
+use super::events::{Followers, Start};
+use super::events_sse::server_sent;
 use super::health::{self, Health, Query};
 use super::planned;
 use super::snapshots;
@@ -38,37 +41,37 @@ use certified::Certified;
 pub use certified::CertifiedAcceptor;
 use config::configured;
 
-/// Most bytes a request body may have.
+/// Maximum size of a request body, in bytes.
 const BODY_LIMIT: usize = 64 * 1024;
 
-/// So many events a new follower of `/events` is told, unless it says.
+/// Default number of past events sent to a new subscriber of `/events`.
 const EVENTS_FIRST: u64 = 50;
 
-/// What the handlers read.
+/// State shared by the HTTP handlers.
 pub struct Http {
-    /// The board, and the way to propose.
+    /// Reads the local status and proposes commands.
     pub asks: Asks,
-    /// Who follows the events.
+    /// The event subscribers, shared with the gRPC API.
     pub followers: Followers,
-    /// The lease.
+    /// The local view of the lease.
     pub lease: Arc<dyn LeaseView>,
-    /// Who could be promoted.
+    /// Predicts the outcome of a failover.
     pub foresight: Arc<dyn Foresight>,
-    /// What every member's PostgreSQL says to settings.
+    /// Validates settings against PostgreSQL on every member.
     pub try_settings: Arc<dyn TrySettings>,
-    /// The shared token of operators; none refuses every write.
+    /// The admin token. Without one, all writes are rejected.
     pub token: Option<AdminToken>,
-    /// Whether this listener speaks TLS, for the addresses it shows.
+    /// Whether this listener uses TLS; selects the scheme of the URLs it returns.
     pub is_https: bool,
-    /// Who changes something has to show a certificate, too.
+    /// Whether writes also require a client certificate.
     pub writers_need_certificate: bool,
-    /// Headers of every answer; they win over ours.
+    /// Configured headers added to every response; they override the built-in ones.
     pub headers: HeaderMap,
-    /// Files of snapshots on this member.
+    /// The snapshot files on this member.
     pub snapshots: snapshots::Shelf,
 }
 
-/// The whole HTTP API.
+/// Builds the router for the HTTP API.
 pub fn router(http: Arc<Http>) -> Router {
     Router::new().fallback(handle).with_state(http)
 }
@@ -83,15 +86,15 @@ async fn handle(State(http): State<Arc<Http>>, request: Request) -> Response {
 }
 
 async fn respond(http: &Http, request: Request) -> Response {
-    let board = http.asks.board();
+    let local_status = http.asks.board();
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let answer = match first_segment(request.uri()) {
-        "events" if is_read => return http.events(&request, board.state.epoch().0),
-        "ui" if is_read => return http.page(&board, &request),
-        "snapshot" => return http.snapshot(&board, request).await,
-        _ => http.answer(&board, request).await,
+    let reply = match first_segment(request.uri()) {
+        "events" if is_read => return http.events(&request, local_status.state.epoch().0),
+        "ui" if is_read => return http.page(&local_status, &request),
+        "snapshot" => return http.snapshot(&local_status, request).await,
+        _ => http.answer(&local_status, request).await,
     };
-    answer.into_response(board.state.epoch().0)
+    reply.into_response(local_status.state.epoch().0)
 }
 
 fn first_segment(uri: &Uri) -> &str {
@@ -115,9 +118,9 @@ fn wall() -> Duration {
 }
 
 impl Http {
-    async fn answer(&self, board: &Board, request: Request) -> Answer {
+    async fn answer(&self, local_status: &Board, request: Request) -> Answer {
         match *request.method() {
-            Method::GET | Method::HEAD | Method::OPTIONS => self.read(board, &request),
+            Method::GET | Method::HEAD | Method::OPTIONS => self.read(local_status, &request),
             Method::POST => self.write(request).await,
             Method::DELETE => self.take_back(request).await,
             Method::PATCH | Method::PUT => self.configure(request).await,
@@ -125,46 +128,47 @@ impl Http {
         }
     }
 
-    /// `/events`: after the header `Last-Event-ID` or the query `after`, else the newest `limit`.
+    /// Handles `/events`. Starts after the `Last-Event-ID` header or the `after` parameter if
+    /// given, otherwise with the last `limit` events.
     fn events(&self, request: &Request, epoch: u64) -> Response {
         let query = query_of(request.uri());
         let header = request.headers().get("last-event-id");
-        let seen = match header.map(HeaderValue::to_str) {
+        let last_index = match header.map(HeaderValue::to_str) {
             Some(text) => Some(text.unwrap_or("?")),
             None => query.first("after"),
         };
         let number = |text: &str| text.trim().parse::<u64>();
         let limit = query.first("limit").map_or(Ok(EVENTS_FIRST), number);
-        let start = match (seen.map(number), limit) {
+        let start = match (last_index.map(number), limit) {
             (Some(Ok(index)), _) => Start::After(index),
             (None, Ok(limit)) => Start::Newest(usize::try_from(limit).unwrap_or(usize::MAX)),
             (Some(Err(_)), _) | (None, Err(_)) => {
-                let text = "Last-Event-ID, after, limit: a number is expected\n";
+                let text = "Last-Event-ID, after and limit must be numbers\n";
                 return Answer::text(StatusCode::BAD_REQUEST, text).into_response(epoch);
             }
         };
         let stops_at_end = request.method() == Method::HEAD;
         match self.followers.follow(start, stops_at_end) {
-            Ok(told) => {
-                let mut response = events::server_sent(told).into_response();
+            Ok(stream) => {
+                let mut response = server_sent(stream).into_response();
                 common_headers(response.headers_mut(), epoch);
                 response
             }
-            Err(why) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, why).into_response(epoch),
+            Err(error) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, error).into_response(epoch),
         }
     }
 
-    /// `/ui` and what it asks for.
-    fn page(&self, board: &Board, request: &Request) -> Response {
-        let epoch = board.state.epoch().0;
+    /// Handles `/ui` and `/ui/state`.
+    fn page(&self, local_status: &Board, request: &Request) -> Response {
+        let epoch = local_status.state.epoch().0;
         match request.uri().path().trim_end_matches('/') {
             "/ui" => {
                 let (page, policy) = ui::page();
-                let answer = Answer {
+                let reply = Answer {
                     kind: "text/html; charset=utf-8",
                     ..Answer::text(StatusCode::OK, page)
                 };
-                let mut response = answer.into_response(epoch);
+                let mut response = reply.into_response(epoch);
                 let headers = response.headers_mut();
                 let mut put = |name, value: &str| {
                     if let Ok(value) = HeaderValue::from_str(value) {
@@ -178,50 +182,50 @@ impl Http {
             }
             "/ui/state" => {
                 let lease = self.lease.as_ref();
-                let state = ui::state(board, lease, self.foresight.as_ref(), wall());
+                let state = ui::state(local_status, lease, self.foresight.as_ref(), wall());
                 Answer::json(StatusCode::OK, &state).into_response(epoch)
             }
             _ => {
-                let text = "there is /ui and /ui/state\n";
+                let text = "not found; available paths are /ui and /ui/state\n";
                 Answer::text(StatusCode::NOT_FOUND, text).into_response(epoch)
             }
         }
     }
 
-    fn read(&self, board: &Board, request: &Request) -> Answer {
+    fn read(&self, local_status: &Board, request: &Request) -> Answer {
         let lease = self.lease.as_ref();
         let query = query_of(request.uri());
-        let status = || documents::status(board, lease, wall());
+        let status = || documents::status(local_status, lease, wall());
         match first_segment(request.uri()) {
             "patroni" => Answer::json(StatusCode::OK, &status()),
             "cluster" => Answer::json(
                 StatusCode::OK,
-                &documents::cluster(board, lease, self.is_https),
+                &documents::cluster(local_status, lease, self.is_https),
             ),
-            "config" if board.state.identity.is_none() => {
-                Answer::text(StatusCode::BAD_GATEWAY, "the group has not formed yet")
+            "config" if local_status.state.identity.is_none() => {
+                Answer::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet")
             }
-            "config" => configured(&board.state.settings, board.state.settings_revision()),
-            "history" => Answer::json(StatusCode::OK, &documents::history(board)),
-            "dsn" => dsn(board, lease, &query),
+            "config" => configured(&local_status.state.settings, local_status.state.settings_revision()),
+            "history" => Answer::json(StatusCode::OK, &documents::history(local_status)),
+            "dsn" => dsn(local_status, lease, &query),
             "metrics" => Answer {
                 kind: "text/plain; version=0.0.4; charset=utf-8",
-                ..Answer::text(StatusCode::OK, metrics::text(board, lease, wall()))
+                ..Answer::text(StatusCode::OK, metrics::text(local_status, lease, wall()))
             },
-            "liveness" => Answer::code_alone(health::is_alive(board, lease.now())),
+            "liveness" => Answer::code_alone(health::is_alive(local_status, lease.now())),
             "readiness" => {
-                let limit = board.state.settings.maximum_lag_on_failover_bytes;
-                Answer::code_alone(Health::of(board, lease).is_ready(&query, limit))
+                let limit = local_status.state.settings.maximum_lag_on_failover_bytes;
+                Answer::code_alone(Health::of(local_status, lease).is_ready(&query, limit))
             }
             "failsafe" => {
-                Answer::text(StatusCode::BAD_GATEWAY, "failsafe mode does not exist here")
+                Answer::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported")
             }
             _ => {
-                let is_ok = Health::of(board, lease).is_ok(request.uri().path(), &query);
-                let answer = Answer::code_alone(is_ok);
+                let is_ok = Health::of(local_status, lease).is_ok(request.uri().path(), &query);
+                let reply = Answer::code_alone(is_ok);
                 match *request.method() {
-                    Method::GET => Answer::json(answer.code, &status()),
-                    _ => answer,
+                    Method::GET => Answer::json(reply.code, &status()),
+                    _ => reply,
                 }
             }
         }
@@ -233,21 +237,21 @@ impl Http {
         };
         let body = match self.authorized_body(request).await {
             Ok(body) => body,
-            Err(refused) => return refused,
+            Err(reply) => return reply,
         };
         let (code, text) =
             writes::answer(endpoint, &body, &self.asks, self.foresight.as_ref()).await;
         Answer::text(code, text)
     }
 
-    /// `DELETE /switchover` and `DELETE /restart`: what is scheduled.
+    /// Handles `DELETE /switchover` and `DELETE /restart`, which cancel a scheduled operation.
     async fn take_back(&self, request: Request) -> Answer {
         let endpoint = match Endpoint::of(first_segment(request.uri())) {
             Some(endpoint @ (Endpoint::Switchover | Endpoint::Restart)) => endpoint,
             Some(_) | None => return unsupported(),
         };
-        if let Err(refused) = self.authorize(&request) {
-            return refused;
+        if let Err(reply) = self.authorize(&request) {
+            return reply;
         }
         let (code, text) = planned::http::take_back(endpoint, &self.asks).await;
         Answer::text(code, text)
@@ -260,23 +264,24 @@ impl Http {
         self.authorize(&request)?;
         let body = axum::body::to_bytes(request.into_body(), BODY_LIMIT).await;
         body.map_err(|_| {
-            let text = format!("the body is broken or longer than {BODY_LIMIT} bytes");
+            let text = format!("the request body could not be read or exceeds {BODY_LIMIT} bytes");
             Answer::text(StatusCode::BAD_REQUEST, text)
         })
     }
 
-    /// In Patroni's order, with its sentences: from where, with which certificate, with which token.
+    /// Checks the client address, the client certificate and the token, in Patroni's order and with
+    /// its messages.
     pub(super) fn authorize(&self, request: &Request) -> Result<(), Answer> {
         let forbidden = |text| Err(Answer::text(StatusCode::FORBIDDEN, text));
         let Some(token) = &self.token else {
             return forbidden(super::NO_TOKEN_CONFIGURED);
         };
-        let seen = request.extensions();
-        let client = seen.get::<ConnectInfo<SocketAddr>>();
+        let extensions = request.extensions();
+        let client = extensions.get::<ConnectInfo<SocketAddr>>();
         if !token.counts_from(client.map(|ConnectInfo(address)| address.ip())) {
             return forbidden("Access is denied");
         }
-        let has_certificate = seen.get::<Certified>().is_some_and(|it| it.0);
+        let has_certificate = extensions.get::<Certified>().is_some_and(|cert| cert.0);
         if self.writers_need_certificate && !has_certificate {
             return forbidden("client certificate required");
         }
@@ -289,15 +294,15 @@ impl Http {
             .get(header::AUTHORIZATION)
             .and_then(|value| value.to_str().ok())
             .ok_or_else(|| unauthorized("no auth header received"))?;
-        let shown = super::bearer(given).map(str::to_owned);
-        match shown.or_else(|| super::basic(given)) {
+        let bearer_token = super::bearer(given).map(str::to_owned);
+        match bearer_token.or_else(|| super::basic(given)) {
             Some(given) if token.is(&given) => Ok(()),
             Some(_) | None => Err(unauthorized("not authenticated")),
         }
     }
 }
 
-fn dsn(board: &Board, lease: &dyn LeaseView, query: &Query) -> Answer {
+fn dsn(local_status: &Board, lease: &dyn LeaseView, query: &Query) -> Answer {
     let role = match query.first("role") {
         None | Some("any") => DsnRole::Any,
         Some("primary" | "leader") => DsnRole::Primary,
@@ -307,7 +312,7 @@ fn dsn(board: &Board, lease: &dyn LeaseView, query: &Query) -> Answer {
             return Answer::text(StatusCode::BAD_REQUEST, text);
         }
     };
-    let found = topology::dsn(board, lease.now(), role);
+    let found = topology::dsn(local_status, lease.now(), role);
     let plain = |code, text: String| Answer {
         kind: "text/plain",
         ..Answer::text(code, text)
@@ -316,7 +321,7 @@ fn dsn(board: &Board, lease: &dyn LeaseView, query: &Query) -> Answer {
         Some(dsn) => plain(StatusCode::OK, format!("{dsn}\n")),
         None => plain(
             StatusCode::SERVICE_UNAVAILABLE,
-            "there is nothing to connect to\n".to_owned(),
+            "no PostgreSQL server is available\n".to_owned(),
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! gRPC for planned work.
+//! The gRPC service for scheduled switchovers, scheduled restarts and member maintenance.
 
 use std::sync::Arc;
 
@@ -17,58 +17,58 @@ use crate::board::{Board, Foresight, LeaseView, ProposeError};
 use crate::secret::AdminToken;
 use crate::wire;
 
-/// The service.
+/// The gRPC service for planned operations.
 pub struct PlannedService {
-    /// The board, and the way to propose.
+    /// Reads the local status and proposes commands.
     pub asks: Asks,
-    /// This host's clock.
+    /// Provides the monotonic clock.
     pub lease: Arc<dyn LeaseView>,
-    /// What the cluster would decide.
+    /// Predicts the outcome of a failover.
     pub foresight: Arc<dyn Foresight>,
-    /// The shared token; none refuses every change.
+    /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
 }
 
-/// A name that may be left out; what is wrong with it goes to `problems`.
-fn name(what: &str, text: &str, problems: &mut Vec<String>) -> Option<MemberName> {
+/// Parses an optional member name, adding any error to `problems`.
+fn name(field: &str, text: &str, problems: &mut Vec<String>) -> Option<MemberName> {
     if text.is_empty() {
         return None;
     }
     text.parse()
-        .map_err(|why| problems.push(format!("{what}: {why}")))
+        .map_err(|error| problems.push(format!("{field}: {error}")))
         .ok()
 }
 
-fn switchover(asked: &v1::ScheduledSwitchover, problems: &mut Vec<String>) -> Work {
+fn switchover(params: &v1::ScheduledSwitchover, problems: &mut Vec<String>) -> Work {
     Work::Switchover {
-        from: name("from", &asked.from, problems),
-        to: name("to", &asked.to, problems),
+        from: name("from", &params.from, problems),
+        to: name("to", &params.to, problems),
     }
 }
 
-fn restart(asked: &v1::ScheduledRestart, problems: &mut Vec<String>) -> Option<Work> {
-    let member = name("member", &asked.member, problems);
-    if asked.member.is_empty() {
-        problems.push("member: of which member?".to_owned());
+fn restart(params: &v1::ScheduledRestart, problems: &mut Vec<String>) -> Option<Work> {
+    let member = name("member", &params.member, problems);
+    if params.member.is_empty() {
+        problems.push("member: a member name is required".to_owned());
     }
-    let role = Role::of(&asked.role);
-    if role.is_none() && !asked.role.is_empty() {
-        let words = Role::ALL.map(Role::word);
-        let role = &asked.role;
-        problems.push(format!("role: `{role}` is none of {}", words.join(", ")));
+    let role = Role::of(&params.role);
+    if role.is_none() && !params.role.is_empty() {
+        let names = Role::ALL.map(Role::word);
+        let role = &params.role;
+        problems.push(format!("role: invalid value `{role}`, expected one of {}", names.join(", ")));
     }
     let mut older_than = None;
-    if !asked.older_than.is_empty() {
-        match version_number(&asked.older_than) {
+    if !params.older_than.is_empty() {
+        match version_number(&params.older_than) {
             Ok(version) => older_than = Some(version),
-            Err(why) => problems.push(format!("version: {why}")),
+            Err(error) => problems.push(format!("version: {error}")),
         }
     }
     let conditions = Conditions {
         role,
         older_than,
-        pending: asked.pending,
-        limit_ms: (asked.limit_ms > 0).then_some(asked.limit_ms),
+        pending: params.pending,
+        limit_ms: (params.limit_ms > 0).then_some(params.limit_ms),
         of_unix_ms: None,
     };
     Some(Work::Restart {
@@ -77,35 +77,35 @@ fn restart(asked: &v1::ScheduledRestart, problems: &mut Vec<String>) -> Option<W
     })
 }
 
-fn no_such_member(board: &Board, work: &Work, problems: &mut Vec<String>) {
+fn no_such_member(local_status: &Board, work: &Work, problems: &mut Vec<String>) {
     for name in work.members() {
-        if !board.state.members.contains_key(name) {
+        if !local_status.state.members.contains_key(name) {
             problems.push(Rejected::UnknownMember(name.clone()).to_string());
         }
     }
 }
 
 impl PlannedService {
-    /// What would stand in its way now.
-    fn notes(&self, board: &Board, work: &Work) -> Vec<String> {
+    /// Lists what would prevent `work` if it were due now.
+    fn notes(&self, local_status: &Board, work: &Work) -> Vec<String> {
         match work {
             Work::Switchover { .. } => {
                 let kind = work.kind();
                 let now = self.lease.now();
-                status::notes(board, now, self.foresight.as_ref(), &kind)
+                status::notes(local_status, now, self.foresight.as_ref(), &kind)
             }
-            Work::Restart { member, conditions } => match report(board, member) {
-                None => vec![format!("{member} is not heard")],
+            Work::Restart { member, conditions } => match report(local_status, member) {
+                None => vec![format!("{member} is unreachable")],
                 Some(report) => {
                     let unmet = cluster_core::decide::schedules::unmet(report, conditions);
-                    let told = unmet.into_iter();
+                    let conditions_unmet = unmet.into_iter();
                     let mut notes: Vec<String> =
-                        told.map(|why| format!("now {member} {why}")).collect();
+                        conditions_unmet.map(|reason| format!("{member} currently {reason}")).collect();
                     let kind = RequestKind::Restart {
                         member: member.clone(),
                     };
                     let now = self.lease.now();
-                    notes.extend(status::notes(board, now, self.foresight.as_ref(), &kind));
+                    notes.extend(status::notes(local_status, now, self.foresight.as_ref(), &kind));
                     notes
                 }
             },
@@ -120,36 +120,36 @@ impl v1::planned_server::Planned for PlannedService {
         request: Request<v1::ScheduleRequest>,
     ) -> Result<Response<v1::ScheduleReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let asked = request.into_inner();
-        let board = self.asks.board();
+        let params = request.into_inner();
+        let local_status = self.asks.board();
         let mut problems = Vec::new();
-        let (work, action) = match &asked.work {
-            Some(v1::schedule_request::Work::Switchover(it)) => {
-                (Some(switchover(it, &mut problems)), "switchover")
+        let (work, action) = match &params.work {
+            Some(v1::schedule_request::Work::Switchover(spec)) => {
+                (Some(switchover(spec, &mut problems)), "switchover")
             }
-            Some(v1::schedule_request::Work::Restart(it)) => {
-                (restart(it, &mut problems), "restart")
+            Some(v1::schedule_request::Work::Restart(spec)) => {
+                (restart(spec, &mut problems), "restart")
             }
             None => {
-                problems.push("work: nothing is asked".to_owned());
+                problems.push("work: a switchover or restart is required".to_owned());
                 (None, "work")
             }
         };
         if let Some(work) = &work {
-            no_such_member(&board, work, &mut problems);
+            no_such_member(&local_status, work, &mut problems);
         }
-        let due = due(&asked.at, wall());
-        if let Err(why) = due {
-            problems.push(format!("at: `{}`: {}", asked.at, why.sentence(action)));
+        let due = due(&params.at, wall());
+        if let Err(error) = due {
+            problems.push(format!("at: `{}`: {}", params.at, error.sentence(action)));
         }
-        if asked.request_id.len() > 64 {
+        if params.request_id.len() > 64 {
             problems.push("request_id: longer than 64 bytes".to_owned());
         }
         let (Some(work), Ok(due), true) = (work, due, problems.is_empty()) else {
             return Err(Status::invalid_argument(problems.join("\n")));
         };
-        let work = bound(&board, work);
-        let id = match asked.request_id.as_str() {
+        let work = bound(&local_status, work);
+        let id = match params.request_id.as_str() {
             "" => new_request_id(),
             id => RequestId(id.to_owned()),
         };
@@ -158,15 +158,15 @@ impl v1::planned_server::Planned for PlannedService {
             work: Some(wire::work(&work)),
             due_unix_ms: due.unix_ms,
             due: due.text.clone(),
-            by: asked.by.clone(),
+            by: params.by.clone(),
             at_unix_ms: 0,
             text: work.to_string(),
         };
-        let notes = self.notes(&board, &work);
-        let command = command(id, work, due, asked.replaces, &asked.by);
-        if asked.dry_run {
-            let checked = self.asks.rehearse(command);
-            checked.map_err(|why| Status::failed_precondition(why.to_string()))?;
+        let notes = self.notes(&local_status, &work);
+        let command = command(id, work, due, params.replaces, &params.by);
+        if params.dry_run {
+            let result = self.asks.rehearse(command);
+            result.map_err(|error| Status::failed_precondition(error.to_string()))?;
         } else {
             self.asks.propose(command).await.map_err(not_proposed)?;
         }
@@ -199,26 +199,26 @@ impl v1::planned_server::Planned for PlannedService {
         request: Request<v1::UnscheduleRequest>,
     ) -> Result<Response<v1::UnscheduleReply>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let asked = request.into_inner();
-        let slot = match asked.what {
+        let params = request.into_inner();
+        let slot = match params.what {
             Some(v1::unschedule_request::What::Switchover(true)) => Slot::Switchover,
             Some(v1::unschedule_request::What::RestartOf(member)) => {
                 let member = wire::member_name("restart_of", &member);
-                Slot::Restart(member.map_err(|why| Status::invalid_argument(why.to_string()))?)
+                Slot::Restart(member.map_err(|rejection| Status::invalid_argument(rejection.to_string()))?)
             }
             Some(v1::unschedule_request::What::Switchover(false)) | None => {
-                return Err(Status::invalid_argument("what: nothing is named"));
+                return Err(Status::invalid_argument("what: a switchover or restart is required"));
             }
         };
         let schedule = known(&self.asks.board(), &slot).map(wire::schedule);
-        let by = asked.by;
+        let by = params.by;
         let command = Command::Unschedule { slot, by };
-        if asked.dry_run {
-            let checked = self.asks.rehearse(command);
-            checked.map_err(|why| Status::not_found(why.to_string()))?;
+        if params.dry_run {
+            let result = self.asks.rehearse(command);
+            result.map_err(|rejection| Status::not_found(rejection.to_string()))?;
         } else {
-            self.asks.propose(command).await.map_err(|why| match why {
-                ProposeError::Rejected(why) => Status::not_found(why.to_string()),
+            self.asks.propose(command).await.map_err(|rejection| match rejection {
+                ProposeError::Rejected(rejection) => Status::not_found(rejection.to_string()),
                 error => not_proposed(error),
             })?;
         }

@@ -1,5 +1,7 @@
-//! HTTP: `scheduled_at` and `schedule` of Patroni's endpoints, and their `DELETE`. Codes and sentences are
-//! Patroni's; when several things are wrong all of them are told, with the code of the first.
+//! Scheduling through Patroni's endpoints: the `scheduled_at` and `schedule` fields, and `DELETE`.
+//!
+//! Status codes and messages are Patroni's. If a request has several errors, all are returned with
+//! the status code of the first.
 
 use std::time::Duration;
 
@@ -15,10 +17,10 @@ use crate::api::asks::{Asks, PROPOSE_LIMIT, new_request_id};
 use crate::api::writes::{Answer, Endpoint, is_true, refused, unknown};
 use crate::board::{Board, ProposeError};
 
-/// Who asks.
+/// The actor recorded in the history.
 const BY: &str = "HTTP API";
 
-/// Everything that is wrong with a body.
+/// The validation errors of a request body.
 #[derive(Debug, Default)]
 pub(in crate::api) struct Problems(Vec<Answer>);
 
@@ -27,7 +29,7 @@ impl Problems {
         self.0.push((code, text.into()));
     }
 
-    /// Nothing, or the first code with every sentence.
+    /// Fails with the first status code and all messages, if there are any.
     pub(in crate::api) fn check(self) -> Result<(), Answer> {
         let Some((code, _)) = self.0.first() else {
             return Ok(());
@@ -37,35 +39,35 @@ impl Problems {
     }
 }
 
-/// The time in a body; what is wrong with it goes to `problems`.
+/// Parses a scheduled time, adding any error to `problems`.
 fn time(value: &Value, action: &str, problems: &mut Problems) -> Option<Due> {
-    let read = match value.as_str() {
+    let parsed = match value.as_str() {
         Some(text) => due(text, wall()),
         None => Err(BadTime::Unreadable),
     };
-    match read {
+    match parsed {
         Ok(due) => Some(due),
-        Err(why) => {
-            let code = match why {
+        Err(error) => {
+            let code = match error {
                 BadTime::NoZone => StatusCode::BAD_REQUEST,
                 BadTime::Unreadable | BadTime::Past => StatusCode::UNPROCESSABLE_ENTITY,
             };
-            problems.add(code, why.sentence(action));
+            problems.add(code, error.sentence(action));
             None
         }
     }
 }
 
-/// `POST /switchover` with `scheduled_at`. As in Patroni it takes the place of an earlier one.
+/// Handles `POST /switchover` with `scheduled_at`. As in Patroni, it replaces an existing schedule.
 pub(in crate::api) async fn switchover(
-    asks: &Asks,
+    cluster: &Asks,
     at: &Value,
     leader: &str,
     candidate: Option<&str>,
 ) -> Result<Answer, Answer> {
-    let board = asks.board();
+    let local_status = cluster.board();
     let mut problems = Problems::default();
-    if board.state.pause.is_some() {
+    if local_status.state.pause.is_some() {
         let text = "Can't schedule switchover in the paused state";
         problems.add(StatusCode::BAD_REQUEST, text);
     }
@@ -74,71 +76,71 @@ pub(in crate::api) async fn switchover(
         let text = "Switchover target and source are the same";
         problems.add(StatusCode::BAD_REQUEST, text);
     }
-    let from = database(&board, leader);
+    let from = database(&local_status, leader);
     if from.is_none() {
         let text = "leader name does not match";
         problems.add(StatusCode::PRECONDITION_FAILED, text);
     }
-    let to = candidate.and_then(|name| database(&board, name));
+    let to = candidate.and_then(|name| database(&local_status, name));
     if candidate.is_some() && to.is_none() {
         let text = "candidate does not exists";
         problems.add(StatusCode::PRECONDITION_FAILED, text);
     }
     problems.check()?;
     let Some(due) = due else {
-        return Err(refused(StatusCode::UNPROCESSABLE_ENTITY, "no time"));
+        return Err(refused(StatusCode::UNPROCESSABLE_ENTITY, "the scheduled time is missing"));
     };
     let work = Work::Switchover { from, to };
     let command = command(new_request_id(), work, due, true, BY);
-    match asks.propose(command).await {
+    match cluster.propose(command).await {
         Ok(()) => Ok(refused(StatusCode::ACCEPTED, "Switchover scheduled")),
-        Err(ProposeError::Rejected(why)) => Err((StatusCode::PRECONDITION_FAILED, why.to_string())),
+        Err(ProposeError::Rejected(rejection)) => Err((StatusCode::PRECONDITION_FAILED, rejection.to_string())),
         Err(error) => Err(not_proposed("Switchover", &error)),
     }
 }
 
-/// A member with a PostgreSQL.
-fn database(board: &Board, name: &str) -> Option<MemberName> {
+/// Returns the name if it belongs to a member that runs PostgreSQL.
+fn database(local_status: &Board, name: &str) -> Option<MemberName> {
     let name: MemberName = name.parse().ok()?;
-    let member = board.state.members.get(&name)?;
+    let member = local_status.state.members.get(&name)?;
     (member.kind == MemberKind::Database).then_some(name)
 }
 
-/// `POST /restart` with `schedule`.
+/// Handles `POST /restart` with `schedule`.
 pub(in crate::api) async fn restart(
-    asks: &Asks,
+    cluster: &Asks,
     at: &Value,
     conditions: Conditions,
     mut problems: Problems,
 ) -> Result<Answer, Answer> {
-    let board = asks.board();
-    if board.state.pause.is_some() {
+    let local_status = cluster.board();
+    if local_status.state.pause.is_some() {
         let text = "Can't schedule restart in the paused state";
         return Err(refused(StatusCode::INTERNAL_SERVER_ERROR, text));
     }
     let due = time(at, "restart", &mut problems);
     problems.check()?;
     let Some(due) = due else {
-        return Err(refused(StatusCode::UNPROCESSABLE_ENTITY, "no time"));
+        return Err(refused(StatusCode::UNPROCESSABLE_ENTITY, "the scheduled time is missing"));
     };
-    let member = board.me.clone();
-    let work = bound(&board, Work::Restart { member, conditions });
+    let member = local_status.me.clone();
+    let work = bound(&local_status, Work::Restart { member, conditions });
     let command = command(new_request_id(), work, due, false, BY);
-    match asks.propose(command).await {
+    match cluster.propose(command).await {
         Ok(()) => Ok(refused(StatusCode::ACCEPTED, "Restart scheduled")),
-        // Everything else that refuses it was looked at.
-        Err(ProposeError::Rejected(_)) if asks.board().state.pause.is_none() => Err(refused(
+        // All other causes of a rejection were checked above.
+        Err(ProposeError::Rejected(_)) if cluster.board().state.pause.is_none() => Err(refused(
             StatusCode::CONFLICT,
             "Another restart is already scheduled",
         )),
-        Err(ProposeError::Rejected(why)) => {
-            Err((StatusCode::INTERNAL_SERVER_ERROR, why.to_string()))
+        Err(ProposeError::Rejected(rejection)) => {
+            Err((StatusCode::INTERNAL_SERVER_ERROR, rejection.to_string()))
         }
         Err(error) => Err(not_proposed("Restart", &error)),
     }
 }
 
-/// The conditions of a restart, now or later, and how long it may take.
+/// Parses the conditions and the timeout of an immediate or scheduled restart.
 pub(in crate::api) fn conditions(
     body: &Map<String, Value>,
     problems: &mut Problems,
@@ -162,7 +164,7 @@ pub(in crate::api) fn conditions(
                 let text = value.as_str().map_or(value.to_string(), str::to_owned);
                 match version_number(&text) {
                     Ok(version) => conditions.older_than = Some(version),
-                    Err(why) => bad(why),
+                    Err(error) => bad(error),
                 }
             }
             "timeout" => {
@@ -181,17 +183,17 @@ pub(in crate::api) fn conditions(
     (conditions, limit)
 }
 
-/// Whether a restart of this member may begin now.
-pub(in crate::api) fn are_met(board: &Board, conditions: &Conditions) -> bool {
-    schedules::unmet(&board.own, conditions).is_empty()
+/// Whether this member currently meets the restart conditions.
+pub(in crate::api) fn are_met(local_status: &Board, conditions: &Conditions) -> bool {
+    schedules::unmet(&local_status.own, conditions).is_empty()
 }
 
-/// `DELETE /switchover` and `DELETE /restart`.
-pub(in crate::api) async fn take_back(endpoint: Endpoint, asks: &Asks) -> Answer {
-    let (slot, noun, none) = match endpoint {
+/// Handles `DELETE /switchover` and `DELETE /restart`.
+pub(in crate::api) async fn take_back(endpoint: Endpoint, cluster: &Asks) -> Answer {
+    let (slot, operation, not_scheduled) = match endpoint {
         Endpoint::Switchover => (Slot::Switchover, "switchover", "no switchover is scheduled"),
         Endpoint::Restart => {
-            let me = asks.board().me.clone();
+            let me = cluster.board().me.clone();
             (Slot::Restart(me), "restart", "no restarts are scheduled")
         }
         Endpoint::Failover | Endpoint::Reload | Endpoint::Reinitialize => {
@@ -199,16 +201,16 @@ pub(in crate::api) async fn take_back(endpoint: Endpoint, asks: &Asks) -> Answer
         }
     };
     let by = BY.to_owned();
-    match asks.propose(Command::Unschedule { slot, by }).await {
-        Ok(()) => (StatusCode::OK, format!("scheduled {noun} deleted")),
-        Err(ProposeError::Rejected(_)) => refused(StatusCode::NOT_FOUND, none),
-        Err(error) => not_proposed(noun, &error),
+    match cluster.propose(Command::Unschedule { slot, by }).await {
+        Ok(()) => (StatusCode::OK, format!("scheduled {operation} deleted")),
+        Err(ProposeError::Rejected(_)) => refused(StatusCode::NOT_FOUND, not_scheduled),
+        Err(error) => not_proposed(operation, &error),
     }
 }
 
-fn not_proposed(noun: &str, error: &ProposeError) -> Answer {
+fn not_proposed(operation: &str, error: &ProposeError) -> Answer {
     match error {
-        ProposeError::Unknown => unknown(noun, PROPOSE_LIMIT),
+        ProposeError::Unknown => unknown(operation, PROPOSE_LIMIT),
         error => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     }
 }

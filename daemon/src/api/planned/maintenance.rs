@@ -1,4 +1,4 @@
-//! Maintenance of a member, as it is asked for over gRPC.
+//! gRPC handlers that begin and end the maintenance of a member.
 
 use cluster_core::change::Command;
 use cluster_core::change::command::MaintenanceWish;
@@ -12,85 +12,86 @@ use crate::api::admin::not_proposed;
 use crate::api::asks::Asks;
 use crate::wire;
 
-/// Whoever needs longer asks again: what is forgotten must not last. Unit: seconds.
+/// Maximum duration in seconds, so that a forgotten maintenance expires. It can be extended with
+/// another request.
 const LONGEST_S: u64 = 30 * 24 * 3600;
 
 pub(super) async fn begin(
-    asks: &Asks,
-    asked: &v1::BeginMaintenanceRequest,
+    cluster: &Asks,
+    params: &v1::BeginMaintenanceRequest,
 ) -> Result<v1::MaintenanceReply, Status> {
     let mut problems = Vec::new();
-    let member = wire::member_name("member", &asked.member)
-        .map_err(|why| problems.push(why.to_string()))
+    let member = wire::member_name("member", &params.member)
+        .map_err(|error| problems.push(error.to_string()))
         .ok();
-    if !(1..=LONGEST_S).contains(&asked.for_s) {
+    if !(1..=LONGEST_S).contains(&params.for_s) {
         problems.push(format!(
-            "for_s: {} is not within 1 to {LONGEST_S} seconds (30 days)",
-            asked.for_s
+            "for_s: {} is out of range, expected 1 to {LONGEST_S} seconds (30 days)",
+            params.for_s
         ));
     }
     let (Some(member), true) = (member, problems.is_empty()) else {
         return Err(Status::invalid_argument(problems.join("\n")));
     };
     let now_ms = u64::try_from(wall().as_millis()).unwrap_or(u64::MAX);
-    let until_unix_ms = now_ms.saturating_add(asked.for_s * 1000);
-    let wish = MaintenanceWish {
+    let until_unix_ms = now_ms.saturating_add(params.for_s * 1000);
+    let request = MaintenanceWish {
         member: member.clone(),
         until_unix_ms,
         until: written(until_unix_ms),
-        force: asked.force,
-        by: asked.by.clone(),
+        force: params.force,
+        by: params.by.clone(),
     };
-    let since = asks.board().state.maintenance.get(&member).cloned();
+    let previous = cluster.board().state.maintenance.get(&member).cloned();
     carry_out(
-        asks,
-        Command::BeginMaintenance(Box::new(wish)),
-        asked.dry_run,
+        cluster,
+        Command::BeginMaintenance(Box::new(request)),
+        params.dry_run,
     )
     .await?;
-    let now = Maintenance {
-        by: asked.by.clone(),
-        since_unix_ms: since.map_or(now_ms, |it| it.since_unix_ms),
+    let maintenance = Maintenance {
+        by: params.by.clone(),
+        since_unix_ms: previous.map_or(now_ms, |existing| existing.since_unix_ms),
         until_unix_ms,
     };
-    Ok(reply(&member, &now))
+    Ok(reply(&member, &maintenance))
 }
 
 pub(super) async fn end(
-    asks: &Asks,
-    asked: &v1::EndMaintenanceRequest,
+    cluster: &Asks,
+    params: &v1::EndMaintenanceRequest,
 ) -> Result<v1::MaintenanceReply, Status> {
-    let member = wire::member_name("member", &asked.member)
-        .map_err(|why| Status::invalid_argument(why.to_string()))?;
-    let known = asks.board().state.maintenance.get(&member).cloned();
+    let member = wire::member_name("member", &params.member)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let previous = cluster.board().state.maintenance.get(&member).cloned();
     let command = Command::EndMaintenance {
         member: member.clone(),
-        by: asked.by.clone(),
+        by: params.by.clone(),
     };
-    carry_out(asks, command, asked.dry_run).await?;
-    Ok(match known {
-        Some(it) => reply(&member, &it),
+    carry_out(cluster, command, params.dry_run).await?;
+    Ok(match previous {
+        Some(maintenance) => reply(&member, &maintenance),
         None => v1::MaintenanceReply { maintenance: None },
     })
 }
 
-async fn carry_out(asks: &Asks, command: Command, dry_run: bool) -> Result<(), Status> {
+async fn carry_out(cluster: &Asks, command: Command, dry_run: bool) -> Result<(), Status> {
     if dry_run {
-        let checked = asks.rehearse(command);
-        return checked
+        let result = cluster.rehearse(command);
+        return result
             .map(drop)
-            .map_err(|why| Status::failed_precondition(why.to_string()));
+            .map_err(|error| Status::failed_precondition(error.to_string()));
     }
-    asks.propose(command).await.map(drop).map_err(not_proposed)
+    cluster.propose(command).await.map(drop).map_err(not_proposed)
 }
 
-fn reply(member: &MemberName, it: &Maintenance) -> v1::MaintenanceReply {
+fn reply(member: &MemberName, maintenance: &Maintenance) -> v1::MaintenanceReply {
     v1::MaintenanceReply {
-        maintenance: Some(wire::maintenance(member, it)),
+        maintenance: Some(wire::maintenance(member, maintenance)),
     }
 }
 
-/// To the second, in UTC.
+/// Formats a time in UTC, to the second.
 fn written(unix_ms: u64) -> String {
     let seconds = i64::try_from(unix_ms / 1000).unwrap_or(i64::MAX);
     Timestamp::from_second(seconds).map_or_else(|_| unix_ms.to_string(), |at| at.to_string())

@@ -1,8 +1,7 @@
-//! Planned work: what is to be done at a time. Times and conditions as operators write them; the schedule
-//! itself is the core's.
+//! Builds the commands for scheduled switchovers and restarts from operator input.
 //!
-//! The wall clock is read here once, to refuse a time that has passed. When it is due is the leader's
-//! question.
+//! The wall clock is used here only to reject a time in the past. The leader decides when a
+//! schedule is due.
 
 pub mod grpc;
 pub(super) mod http;
@@ -21,19 +20,19 @@ use jiff::tz::Offset;
 
 use crate::board::Board;
 
-/// Why a time will not do.
+/// Why a scheduled time is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadTime {
-    /// It cannot be read.
+    /// The time could not be parsed.
     Unreadable,
-    /// It is another moment in every time zone.
+    /// The time has no UTC offset and is therefore ambiguous.
     NoZone,
-    /// It has passed.
+    /// The time is in the past.
     Past,
 }
 
 impl BadTime {
-    /// Patroni's sentence; `action` is `switchover` or `restart`.
+    /// Returns Patroni's error message. `action` is `switchover` or `restart`.
     pub fn sentence(self, action: &str) -> String {
         match self {
             BadTime::Unreadable => {
@@ -49,10 +48,10 @@ impl BadTime {
     }
 }
 
-/// Reads a moment of the future, ISO 8601 with a time zone as an offset.
+/// Parses a future time in ISO 8601 format with a UTC offset.
 ///
 /// # Errors
-/// It is none.
+/// The time is malformed, has no offset or is in the past.
 pub fn due(text: &str, now: Duration) -> Result<Due, BadTime> {
     let pieces = Pieces::parse(text.trim()).map_err(|_| BadTime::Unreadable)?;
     let time = pieces.time().ok_or(BadTime::Unreadable)?;
@@ -73,37 +72,38 @@ fn written(at: Timestamp, offset: Offset) -> String {
     at.display_with_offset(offset).to_string()
 }
 
-/// This host's wall clock, since 1970.
-pub(super) fn wall() -> Duration {
+/// Returns this host's time since the Unix epoch.
+pub(crate) fn wall() -> Duration {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
 }
 
-/// The newest word of a member, as known here.
-fn report<'a>(board: &'a Board, member: &MemberName) -> Option<&'a MemberReport> {
-    if *member == board.me {
-        return Some(&board.own);
+/// Returns the latest report of a member.
+pub(crate) fn report<'a>(local_status: &'a Board, member: &MemberName) -> Option<&'a MemberReport> {
+    if *member == local_status.me {
+        return Some(&local_status.own);
     }
-    board.reports.get(member).map(|seen| &seen.report)
+    local_status.reports.get(member).map(|seen| &seen.report)
 }
 
-/// Binds a restart to the server that runs now: one that is started until then needs it no more.
-fn bound(board: &Board, work: Work) -> Work {
+/// Ties a restart to the currently running postmaster, so that it is skipped if PostgreSQL restarts
+/// before it is due.
+pub(crate) fn bound(local_status: &Board, work: Work) -> Work {
     match work {
         Work::Restart {
             member,
             mut conditions,
         } => {
-            let report = report(board, &member);
-            conditions.of_unix_ms = report.and_then(|it| schedules::started(&it.postgres));
+            let report = report(local_status, &member);
+            conditions.of_unix_ms = report.and_then(|report| schedules::started(&report.postgres));
             Work::Restart { member, conditions }
         }
         Work::Switchover { .. } => work,
     }
 }
 
-fn command(id: RequestId, work: Work, due: Due, replaces: bool, by: &str) -> Command {
+pub(crate) fn command(id: RequestId, work: Work, due: Due, replaces: bool, by: &str) -> Command {
     Command::Schedule(Box::new(Scheduling {
         id,
         work,
@@ -113,9 +113,9 @@ fn command(id: RequestId, work: Work, due: Due, replaces: bool, by: &str) -> Com
     }))
 }
 
-/// What is scheduled there, as known here.
-fn known<'a>(board: &'a Board, slot: &Slot) -> Option<&'a Schedule> {
-    board.state.scheduled(slot)
+/// Returns the schedule in `slot`, according to the local status.
+pub(crate) fn known<'a>(local_status: &'a Board, slot: &Slot) -> Option<&'a Schedule> {
+    local_status.state.scheduled(slot)
 }
 
 #[cfg(test)]
@@ -147,7 +147,7 @@ mod tests {
                 "2026-11-24T02:00:00.25+00:00",
             ),
         ] {
-            let due = due(text, now).unwrap_or_else(|why| panic!("{text}: {why:?}"));
+            let due = due(text, now).unwrap_or_else(|error| panic!("{text}: {error:?}"));
             assert_eq!(
                 (due.unix_ms, due.text.as_str()),
                 (unix_ms, written),
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_time_that_will_not_do_says_why() {
         let now = Duration::from_secs(1_795_000_000);
-        for (text, why) in [
+        for (text, error) in [
             ("tomorrow", BadTime::Unreadable),
             ("", BadTime::Unreadable),
             ("2026-11-24", BadTime::Unreadable),
@@ -169,7 +169,7 @@ mod tests {
             ("2016-08-27T12:45:00+00:00", BadTime::Past),
             ("1916-08-27T12:45:00+00:00", BadTime::Past),
         ] {
-            assert_eq!(due(text, now), Err(why), "{text}");
+            assert_eq!(due(text, now), Err(error), "{text}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! gRPC for snapshots.
+//! The gRPC service for cluster snapshots.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use crate::api::asks::Asks;
 use crate::board::{Board, LeaseView};
 use crate::secret::AdminToken;
 
-/// The service.
+/// The gRPC snapshot service.
 pub struct SnapshotService {
-    /// The board, and the way to propose.
+    /// Reads the local status and proposes commands.
     pub asks: Asks,
-    /// This host's clock.
+    /// Provides the monotonic clock.
     pub lease: Arc<dyn LeaseView>,
-    /// The files here.
+    /// The snapshot files on this member.
     pub shelf: Shelf,
-    /// The shared token; none refuses every change.
+    /// The admin token. Without one, all changes are rejected.
     pub token: Option<AdminToken>,
 }
 
@@ -35,23 +35,23 @@ fn id_of(text: &str) -> Result<SnapshotId, Status> {
         })
 }
 
-/// A snapshot as the wire has it.
-fn message(board: &Board, id: &SnapshotId, snapshot: &Snapshot) -> v1::Snapshot {
-    let (status, why) = snapshot.status();
+/// Converts a snapshot to its protobuf form.
+fn message(local_status: &Board, id: &SnapshotId, snapshot: &Snapshot) -> v1::Snapshot {
+    let (status, reason) = snapshot.status();
     let members = snapshot.asked.iter().map(|name| {
-        let (status, why) = snapshot.status_of(name);
+        let (status, reason) = snapshot.status_of(name);
         v1::SnapshotMember {
             name: name.to_string(),
             status: status.word().to_owned(),
-            why: why.unwrap_or_default().to_owned(),
+            why: reason.unwrap_or_default().to_owned(),
         }
     });
-    let taker = board.state.members.get(&snapshot.taker);
-    let taker = taker.map(|it| it.addresses.clone()).unwrap_or_default();
+    let taker = local_status.state.members.get(&snapshot.taker);
+    let taker = taker.map(|member| member.addresses.clone()).unwrap_or_default();
     v1::Snapshot {
         id: id.to_string(),
         status: status.word().to_owned(),
-        why: why.unwrap_or_default().to_owned(),
+        why: reason.unwrap_or_default().to_owned(),
         by: snapshot.by.clone(),
         at_unix_ms: snapshot.at_unix_ms,
         taker: snapshot.taker.to_string(),
@@ -78,17 +78,17 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         request: Request<v1::CreateSnapshotRequest>,
     ) -> Result<Response<v1::Snapshot>, Status> {
         authorize(self.token.as_ref(), &request)?;
-        let asked = request.into_inner();
-        let wish = Wish {
-            member: Some(asked.member),
-            recipients: asked.recipients,
-            plain: asked.plain,
-            by: asked.by,
+        let params = request.into_inner();
+        let snapshot_request = Wish {
+            member: Some(params.member),
+            recipients: params.recipients,
+            plain: params.plain,
+            by: params.by,
         };
-        match begin(&self.asks, &self.shelf, self.lease.now(), wish).await {
+        match begin(&self.asks, &self.shelf, self.lease.now(), snapshot_request).await {
             Ok((id, snapshot)) => Ok(Response::new(message(&self.asks.board(), &id, &snapshot))),
             Err(Refused::Wish(problems)) => Err(Status::invalid_argument(problems.join("; "))),
-            Err(Refused::Now(why)) => Err(Status::failed_precondition(why)),
+            Err(Refused::Now(reason)) => Err(Status::failed_precondition(reason)),
             Err(Refused::Propose(error)) => Err(not_proposed(error)),
         }
     }
@@ -98,10 +98,10 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         request: Request<v1::GetSnapshotRequest>,
     ) -> Result<Response<v1::Snapshot>, Status> {
         let id = id_of(&request.into_inner().id)?;
-        let board = self.asks.board();
-        match board.state.snapshots.get(&id) {
-            Some(snapshot) => Ok(Response::new(message(&board, &id, snapshot))),
-            None => Err(Status::not_found(format!("there is no snapshot {id}"))),
+        let local_status = self.asks.board();
+        match local_status.state.snapshots.get(&id) {
+            Some(snapshot) => Ok(Response::new(message(&local_status, &id, snapshot))),
+            None => Err(Status::not_found(format!("snapshot {id} does not exist"))),
         }
     }
 
@@ -109,22 +109,22 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         &self,
         _request: Request<v1::ListSnapshotsRequest>,
     ) -> Result<Response<v1::ListSnapshotsReply>, Status> {
-        let board = self.asks.board();
-        let mut all: Vec<_> = board.state.snapshots.iter().collect();
-        all.sort_by_key(|(_, it)| std::cmp::Reverse(it.index));
-        let origin = board.state.origin.as_ref();
+        let local_status = self.asks.board();
+        let mut all: Vec<_> = local_status.state.snapshots.iter().collect();
+        all.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.index));
+        let origin = local_status.state.origin.as_ref();
         Ok(Response::new(v1::ListSnapshotsReply {
             snapshots: all
                 .into_iter()
-                .map(|(id, it)| message(&board, id, it))
+                .map(|(id, snapshot)| message(&local_status, id, snapshot))
                 .collect(),
-            origin: origin.map(|it| v1::SnapshotOrigin {
-                snapshot: it.snapshot.to_string(),
-                cluster_id: it.cluster.to_string(),
-                generation: it.generation.0,
-                epoch: it.epoch.0,
-                timeline: it.timeline.0,
-                end: it.end.to_string(),
+            origin: origin.map(|origin| v1::SnapshotOrigin {
+                snapshot: origin.snapshot.to_string(),
+                cluster_id: origin.cluster.to_string(),
+                generation: origin.generation.0,
+                epoch: origin.epoch.0,
+                timeline: origin.timeline.0,
+                end: origin.end.to_string(),
             }),
         }))
     }
@@ -139,14 +139,14 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         let id = id_of(&request.into_inner().id)?;
         let bytes = match here(&self.asks.board(), &id) {
             Ok(bytes) => bytes,
-            Err(NoFile::None(why)) => return Err(Status::not_found(why)),
+            Err(NoFile::None(reason)) => return Err(Status::not_found(reason)),
             Err(NoFile::Elsewhere(name, _)) => {
                 return Err(Status::failed_precondition(format!(
-                    "the file of snapshot {id} is on {name}"
+                    "the file of snapshot {id} is stored on {name}"
                 )));
             }
         };
-        let failed = |error: std::io::Error| Status::data_loss(format!("snapshot {id}: {error}"));
+        let failed = |error: std::io::Error| Status::data_loss(format!("could not read snapshot {id}: {error}"));
         let content = read(&self.shelf, &id, bytes).await.map_err(failed)?;
         let chunks = content.map(|chunk| match chunk {
             Ok(data) => Ok(v1::SnapshotChunk {

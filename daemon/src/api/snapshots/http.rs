@@ -1,8 +1,9 @@
-//! HTTP for snapshots: `POST /snapshot`, `GET /snapshot`, `GET /snapshot/{uuid}`, `GET /snapshot/{uuid}.tar`.
+//! HTTP handlers for snapshots: `POST /snapshot`, `GET /snapshot`, `GET /snapshot/{uuid}` and `GET
+//! /snapshot/{uuid}.tar`.
 //!
-//! Beginning one and the file need the token, the rest is open. The file is 404 until it is complete; a
-//! member that does not have it sends on to the one that does (307: most clients show the token to another
-//! host only when told so, curl with `--location-trusted`).
+//! Creating and downloading a snapshot require the admin token. A download returns 404 until the
+//! file is complete. A member that does not have the file redirects with 307 to the one that does;
+//! most clients forward the token to another host only on request (`curl --location-trusted`).
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -15,14 +16,14 @@ use super::{NoFile, Refused, Wish, begin, here, read};
 use crate::api::http::{Answer, EPOCH_HEADER, Http, unsupported};
 use crate::board::{Board, ProposeError};
 
-/// One snapshot, as JSON.
+/// Converts a snapshot to JSON.
 fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
-    let (status, why) = snapshot.status();
+    let (status, reason) = snapshot.status();
     let members = snapshot.asked.iter().map(|name| {
-        let (status, why) = snapshot.status_of(name);
+        let (status, reason) = snapshot.status_of(name);
         let mut member = json!({ "status": status.word() });
-        if let Some(why) = why {
-            member["reason"] = why.into();
+        if let Some(reason) = reason {
+            member["reason"] = reason.into();
         }
         (name.to_string(), member)
     });
@@ -35,8 +36,8 @@ fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
         "encrypted": !snapshot.recipients.is_empty(),
         "members": members,
     });
-    if let Some(why) = why {
-        document["reason"] = why.into();
+    if let Some(reason) = reason {
+        document["reason"] = reason.into();
     }
     if let Some(file) = snapshot.file() {
         document["bytes"] = file.bytes.into();
@@ -48,22 +49,22 @@ fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
 }
 
 impl Http {
-    /// Everything below `/snapshot`.
-    pub(in crate::api) async fn snapshot(&self, board: &Board, request: Request) -> Response {
-        let epoch = board.state.epoch().0;
+    /// Handles all paths under `/snapshot`.
+    pub(in crate::api) async fn snapshot(&self, local_status: &Board, request: Request) -> Response {
+        let epoch = local_status.state.epoch().0;
         let path = request.uri().path().trim_matches('/').to_owned();
         let name = path.strip_prefix("snapshot").unwrap_or_default();
         let name = name.trim_start_matches('/').to_owned();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let answer = match (name.strip_suffix(".tar"), name.as_str()) {
             (None, "") if *request.method() == Method::POST => self.begin(request).await,
-            (None, "") if is_read => catalogue(board),
-            (None, id) if is_read => status(board, id),
+            (None, "") if is_read => catalogue(local_status),
+            (None, id) if is_read => status(local_status, id),
             (Some(id), _) if is_read => match self.authorize(&request) {
-                Err(refused) => refused,
+                Err(reply) => reply,
                 Ok(()) => {
                     let is_head = *request.method() == Method::HEAD;
-                    match self.file(board, id, is_head).await {
+                    match self.file(local_status, id, is_head).await {
                         Ok(response) => return response,
                         Err(answer) => answer,
                     }
@@ -77,24 +78,24 @@ impl Http {
     async fn begin(&self, request: Request) -> Answer {
         let body = match self.authorized_body(request).await {
             Ok(body) => body,
-            Err(refused) => return refused,
+            Err(reply) => return reply,
         };
-        let bad = |problems: Vec<String>| {
+        let bad_request = |problems: Vec<String>| {
             Answer::text(
                 StatusCode::BAD_REQUEST,
                 format!("{}\n", problems.join("\n")),
             )
         };
-        let wish = match wish(&body) {
-            Ok(wish) => wish,
-            Err(problems) => return bad(problems),
+        let snapshot_request = match wish(&body) {
+            Ok(snapshot_request) => snapshot_request,
+            Err(problems) => return bad_request(problems),
         };
-        match begin(&self.asks, &self.snapshots, self.lease.now(), wish).await {
+        match begin(&self.asks, &self.snapshots, self.lease.now(), snapshot_request).await {
             Ok((id, snapshot)) => Answer::json(StatusCode::OK, &document(&id, &snapshot)),
-            Err(Refused::Wish(problems)) => bad(problems),
-            Err(Refused::Now(why)) => Answer::text(StatusCode::PRECONDITION_FAILED, why),
-            Err(Refused::Propose(ProposeError::Rejected(why))) => {
-                Answer::text(StatusCode::PRECONDITION_FAILED, why.to_string())
+            Err(Refused::Wish(problems)) => bad_request(problems),
+            Err(Refused::Now(reason)) => Answer::text(StatusCode::PRECONDITION_FAILED, reason),
+            Err(Refused::Propose(ProposeError::Rejected(reason))) => {
+                Answer::text(StatusCode::PRECONDITION_FAILED, reason.to_string())
             }
             Err(Refused::Propose(error)) => {
                 Answer::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
@@ -102,32 +103,32 @@ impl Http {
         }
     }
 
-    async fn file(&self, board: &Board, id: &str, is_head: bool) -> Result<Response, Answer> {
-        let missing = |why: String| Answer::text(StatusCode::NOT_FOUND, why);
+    async fn file(&self, local_status: &Board, id: &str, is_head: bool) -> Result<Response, Answer> {
+        let missing = |reason: String| Answer::text(StatusCode::NOT_FOUND, reason);
         let id: SnapshotId = id
             .parse()
             .map_err(|error: cluster_core::model::ids::BadName| missing(error.to_string()))?;
         let mut response = Response::new(Body::empty());
         let headers = response.headers_mut();
-        headers.insert(EPOCH_HEADER, HeaderValue::from(board.state.epoch().0));
+        headers.insert(EPOCH_HEADER, HeaderValue::from(local_status.state.epoch().0));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        let bytes = match here(board, &id) {
+        let bytes = match here(local_status, &id) {
             Ok(bytes) => bytes,
-            Err(NoFile::None(why)) => return Err(missing(why)),
+            Err(NoFile::None(reason)) => return Err(missing(reason)),
             Err(NoFile::Elsewhere(_, address)) => {
                 let scheme = if self.is_https { "https" } else { "http" };
-                let place = format!("{scheme}://{address}/snapshot/{id}.tar");
-                let place = HeaderValue::try_from(place).map_err(|_| {
-                    missing("where the file is has no address that can be sent".to_owned())
+                let location = format!("{scheme}://{address}/snapshot/{id}.tar");
+                let location = HeaderValue::try_from(location).map_err(|_| {
+                    missing("the member that stores the snapshot has no valid HTTP address".to_owned())
                 })?;
-                headers.insert(header::LOCATION, place);
+                headers.insert(header::LOCATION, location);
                 *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
                 return Ok(response);
             }
         };
         let content = read(&self.snapshots, &id, bytes)
             .await
-            .map_err(|error| missing(format!("snapshot {id}: {error}")))?;
+            .map_err(|error| missing(format!("could not read snapshot {id}: {error}")))?;
         headers.insert(
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/x-tar"),
@@ -144,57 +145,57 @@ impl Http {
     }
 }
 
-fn catalogue(board: &Board) -> Answer {
-    let mut all: Vec<_> = board.state.snapshots.iter().collect();
-    all.sort_by_key(|(_, it)| std::cmp::Reverse(it.index));
-    let all: Vec<Value> = all.into_iter().map(|(id, it)| document(id, it)).collect();
+fn catalogue(local_status: &Board) -> Answer {
+    let mut all: Vec<_> = local_status.state.snapshots.iter().collect();
+    all.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.index));
+    let all: Vec<Value> = all.into_iter().map(|(id, snapshot)| document(id, snapshot)).collect();
     Answer::json(StatusCode::OK, &Value::from(all))
 }
 
-fn status(board: &Board, text: &str) -> Answer {
+fn status(local_status: &Board, text: &str) -> Answer {
     let id = text.parse::<SnapshotId>();
     let found = id.ok().and_then(|id| {
-        let snapshot = board.state.snapshots.get(&id)?;
+        let snapshot = local_status.state.snapshots.get(&id)?;
         Some(document(&id, snapshot))
     });
     match found {
         Some(document) => Answer::json(StatusCode::OK, &document),
         None => Answer::text(
             StatusCode::NOT_FOUND,
-            format!("there is no snapshot {text}"),
+            format!("snapshot {text} does not exist"),
         ),
     }
 }
 
-/// `{"member": "m2", "recipients": ["age1…"], "plain": false}`, every key optional.
+/// Parses `{"member": "m2", "recipients": ["age1…"], "plain": false}`. Every key is optional.
 fn wish(body: &[u8]) -> Result<Wish, Vec<String>> {
-    let mut wish = Wish {
+    let mut snapshot_request = Wish {
         by: "HTTP API".to_owned(),
         ..Wish::default()
     };
     if body.iter().all(u8::is_ascii_whitespace) {
-        return Ok(wish);
+        return Ok(snapshot_request);
     }
-    let Ok(Value::Object(found)) = serde_json::from_slice(body) else {
-        return Err(vec!["invalid JSON: an object is expected".to_owned()]);
+    let Ok(Value::Object(fields)) = serde_json::from_slice(body) else {
+        return Err(vec!["invalid JSON: expected an object".to_owned()]);
     };
     let mut problems = Vec::new();
-    for (key, value) in found {
+    for (key, value) in fields {
         match (key.as_str(), value) {
-            ("member", Value::String(name)) => wish.member = Some(name),
-            ("plain", Value::Bool(plain)) => wish.plain = plain,
+            ("member", Value::String(name)) => snapshot_request.member = Some(name),
+            ("plain", Value::Bool(plain)) => snapshot_request.plain = plain,
             ("recipients", Value::Array(list)) if list.iter().all(Value::is_string) => {
                 let texts = list.iter().filter_map(Value::as_str);
-                wish.recipients = texts.map(str::to_owned).collect();
+                snapshot_request.recipients = texts.map(str::to_owned).collect();
             }
             ("member" | "plain" | "recipients", other) => {
-                problems.push(format!("{key}: {other} will not do"));
+                problems.push(format!("{key}: invalid value {other}"));
             }
-            _ => problems.push(format!("{key}: unknown (member, recipients, plain)")),
+            _ => problems.push(format!("{key}: unknown key, expected member, recipients or plain")),
         }
     }
     match problems.is_empty() {
-        true => Ok(wish),
+        true => Ok(snapshot_request),
         false => Err(problems),
     }
 }

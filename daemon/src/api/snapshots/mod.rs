@@ -1,4 +1,4 @@
-//! Snapshots at the edges: what gRPC and HTTP share. Nothing is decided here.
+//! Creates cluster snapshots and reads their files; shared by HTTP and gRPC.
 
 pub mod grpc;
 pub mod http;
@@ -20,54 +20,54 @@ use tokio::io::AsyncReadExt;
 use super::asks::Asks;
 use crate::board::{Board, ProposeError};
 
-/// Read and sent at once: what one download holds in memory, twice. Unit: bytes.
+/// Read size in bytes. A download holds about two chunks in memory.
 const CHUNK: usize = 256 * 1024;
 
-/// Files of snapshots on this member.
+/// The location of this member's snapshot files, and its default encryption keys.
 #[derive(Clone, Debug)]
 pub struct Shelf {
-    /// Where they lie.
+    /// The directory that holds the files.
     pub folder: PathBuf,
-    /// Whom a snapshot is encrypted for when its asker names nobody.
+    /// The public keys used when a request specifies none.
     pub recipients: Vec<String>,
 }
 
-/// What is asked for.
+/// A request to create a snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Wish {
-    /// Whose PostgreSQL is copied.
+    /// The member whose PostgreSQL is copied.
     pub member: Option<String>,
-    /// Public keys.
+    /// The public keys to encrypt for.
     pub recipients: Vec<String>,
-    /// Not encrypted.
+    /// Whether to skip encryption.
     pub plain: bool,
-    /// Who asks, and why.
+    /// Who requested the snapshot, and why.
     pub by: String,
 }
 
-/// Why one was not begun.
+/// Why a snapshot was not started.
 #[derive(Debug)]
 pub enum Refused {
-    /// All that is wrong with the wish.
+    /// The request is invalid; holds all validation errors.
     Wish(Vec<String>),
-    /// It cannot be done now.
+    /// No suitable member can take the snapshot now.
     Now(String),
-    /// The truth, or nobody to ask.
+    /// The proposal was rejected or did not complete.
     Propose(ProposeError),
 }
 
-/// Appoints who takes one and records it.
+/// Selects the member that takes the snapshot and records the snapshot in the cluster state.
 ///
 /// # Errors
-/// [`Refused`].
+/// See [`BeginError`].
 pub async fn begin(
-    asks: &Asks,
-    shelf: &Shelf,
+    cluster: &Asks,
+    store: &Shelf,
     now: Moment,
-    wish: Wish,
+    request: Wish,
 ) -> Result<(SnapshotId, Snapshot), Refused> {
-    let recipients = recipients(shelf, &wish).map_err(Refused::Wish)?;
-    let wanted: Option<MemberName> = match wish.member.as_deref() {
+    let recipients = recipients(store, &request).map_err(Refused::Wish)?;
+    let wanted: Option<MemberName> = match request.member.as_deref() {
         None | Some("") => None,
         Some(name) => Some(
             name.parse()
@@ -76,8 +76,8 @@ pub async fn begin(
                 })?,
         ),
     };
-    let board = asks.board();
-    let taker = board.look(now, |view| taker(view, wanted.as_ref()));
+    let local_status = cluster.board();
+    let taker = local_status.look(now, |view| taker(view, wanted.as_ref()));
     let taker = taker.map_err(Refused::Now)?;
     let id = SnapshotId::from_random(rand::random());
     let command = Command::BeginSnapshot {
@@ -85,41 +85,41 @@ pub async fn begin(
         wish: SnapshotWish {
             taker,
             recipients,
-            by: wish.by,
+            by: request.by,
         },
     };
-    asks.propose(command).await.map_err(Refused::Propose)?;
-    // Applied at the leader; here some moments later.
-    let mut board = asks.receiver();
-    let known = board.wait_for(|board| board.state.snapshots.contains_key(&id));
-    let known = tokio::time::timeout(super::asks::PROPOSE_LIMIT, known).await;
-    let board = match known {
-        Ok(Ok(board)) => Arc::clone(&board),
+    cluster.propose(command).await.map_err(Refused::Propose)?;
+    // The leader has applied the command; wait until this member has too.
+    let mut local_status = cluster.receiver();
+    let applied = local_status.wait_for(|local_status| local_status.state.snapshots.contains_key(&id));
+    let applied = tokio::time::timeout(super::asks::PROPOSE_LIMIT, applied).await;
+    let local_status = match applied {
+        Ok(Ok(local_status)) => Arc::clone(&local_status),
         Ok(Err(_)) | Err(_) => return Err(Refused::Propose(ProposeError::Unknown)),
     };
-    match board.state.snapshots.get(&id) {
+    match local_status.state.snapshots.get(&id) {
         Some(snapshot) => Ok((id, snapshot.clone())),
         None => Err(Refused::Propose(ProposeError::Unknown)),
     }
 }
 
-fn recipients(shelf: &Shelf, wish: &Wish) -> Result<Vec<String>, Vec<String>> {
-    if wish.plain {
-        return match wish.recipients.is_empty() {
+fn recipients(store: &Shelf, request: &Wish) -> Result<Vec<String>, Vec<String>> {
+    if request.plain {
+        return match request.recipients.is_empty() {
             true => Ok(Vec::new()),
             false => Err(vec![
-                "recipients and plain: it is either encrypted or not".to_owned(),
+                "recipients and plain are mutually exclusive".to_owned(),
             ]),
         };
     }
-    let chosen = match wish.recipients.as_slice() {
-        [] => shelf.recipients.clone(),
+    let chosen = match request.recipients.as_slice() {
+        [] => store.recipients.clone(),
         named => named.to_vec(),
     };
     if chosen.is_empty() {
         return Err(vec![
-            "a snapshot holds the whole database: name a public key to encrypt it for (--recipient age1…, or \
-             recipients in [backup]), or say --plain"
+            "a snapshot contains the whole database: give a public key to encrypt it with \
+             (--recipient age1…, or recipients in [backup]), or pass --plain"
                 .to_owned(),
         ]);
     }
@@ -133,53 +133,54 @@ fn recipients(shelf: &Shelf, wish: &Wish) -> Result<Vec<String>, Vec<String>> {
     }
 }
 
-/// The file of a snapshot cannot be handed out by this member.
+/// Why this member cannot serve a snapshot file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum NoFile {
-    /// There is none, or not yet; why.
+    /// The file does not exist or is incomplete; holds the reason.
     None(String),
-    /// Another member has it: its name and its HTTP address.
+    /// Another member has the file; holds its name and HTTP address.
     Elsewhere(MemberName, String),
 }
 
-/// Whether the file is here, and how large it is.
+/// Returns the size of the snapshot file if this member stores it.
 ///
 /// # Errors
-/// [`NoFile`].
-pub fn here(board: &Board, id: &SnapshotId) -> Result<u64, NoFile> {
-    let Some(snapshot) = board.state.snapshots.get(id) else {
-        return Err(NoFile::None(format!("there is no snapshot {id}")));
+/// See [`FileUnavailable`].
+pub fn here(local_status: &Board, id: &SnapshotId) -> Result<u64, NoFile> {
+    let Some(snapshot) = local_status.state.snapshots.get(id) else {
+        return Err(NoFile::None(format!("snapshot {id} does not exist")));
     };
     let Some(file) = snapshot.file() else {
-        let (status, why) = snapshot.status();
-        let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-        let text = format!("snapshot {id} is {}{why}", status.word());
+        let (status, reason) = snapshot.status();
+        let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        let text = format!("snapshot {id} is {}{reason}", status.word());
         return Err(NoFile::None(text));
     };
-    if snapshot.taker == board.me {
+    if snapshot.taker == local_status.me {
         return Ok(file.bytes);
     }
-    let member = board.state.members.get(&snapshot.taker);
+    let member = local_status.state.members.get(&snapshot.taker);
     let address = member
-        .map(|it| it.addresses.http.clone())
+        .map(|member| member.addresses.http.clone())
         .unwrap_or_default();
     Err(NoFile::Elsewhere(snapshot.taker.clone(), address))
 }
 
-/// The bytes of a file, some at a time: the next are read when the ones before have been taken.
+/// Streams a snapshot file in chunks, reading the next only when the previous one has been
+/// consumed.
 ///
 /// # Errors
-/// It cannot be opened, or has another size than the catalogue says.
+/// The file could not be opened, or its size differs from the catalog.
 pub async fn read(
-    shelf: &Shelf,
+    store: &Shelf,
     id: &SnapshotId,
     bytes: u64,
 ) -> io::Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static> {
-    let file = tokio::fs::File::open(shelf.folder.join(format!("{id}.tar"))).await?;
-    let found = file.metadata().await?.len();
-    if found != bytes {
-        let why = format!("the file has {found} bytes, not {bytes}");
-        return Err(io::Error::other(why));
+    let file = tokio::fs::File::open(store.folder.join(format!("{id}.tar"))).await?;
+    let actual = file.metadata().await?.len();
+    if actual != bytes {
+        let reason = format!("the file has {actual} bytes, expected {bytes}");
+        return Err(io::Error::other(reason));
     }
     Ok(futures_util::stream::try_unfold(
         file,

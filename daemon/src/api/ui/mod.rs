@@ -1,28 +1,30 @@
-//! The page at `/ui`, and `/ui/state`, the one document it is made from. Read-only, open, and served by
-//! every member from its own board.
+//! The read-only web UI at `/ui` and its data at `/ui/state`, served by every member from its local
+//! status.
 //!
-//! Not on it, because it is open: settings, parameters, addresses, and what a program printed (the text
-//! of a failed archive command may hold a place or a name). A reason may quote an error all the same.
+//! The UI is unauthenticated, so it omits settings, parameter values, addresses and command output
+//! (the output of a failed archive command may contain paths or names). A reason text may still
+//! quote an error.
 
 use std::time::Duration;
 
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
-use super::documents::{VERSION, timestamp_iso};
+use super::documents::VERSION;
+use super::timestamp::timestamp_iso;
 use super::{events, explain, status};
 use crate::board::{Board, Foresight, LeaseView};
 
-/// So many of the newest events are in the document.
+/// Number of recent events in `/ui/state`.
 const EVENTS: usize = 60;
 
-/// The reason's code when somebody would be promoted.
+/// The reason code when a failover candidate would be promoted.
 const CHOSEN: &str = "chosen";
 
-/// Stands where each answer's own number goes: a script or style without it is not run.
+/// Placeholder for the per-response CSP nonce, without which the browser ignores a script or style.
 const NONCE: &str = "{nonce}";
 
-/// The whole page: nothing is fetched besides it but `/ui/state` and `/events`.
+/// The self-contained page. It fetches only `/ui/state` and `/events`.
 const PAGE: &str = concat!(
     include_str!("head.html"),
     "<style nonce=\"{nonce}\">\n",
@@ -34,7 +36,7 @@ const PAGE: &str = concat!(
     "</script>\n</body>\n</html>\n",
 );
 
-/// The page, and the policy (header `Content-Security-Policy`) it is to be shown under.
+/// Returns the page and its `Content-Security-Policy` header value.
 pub fn page() -> (String, String) {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = format!(
@@ -45,81 +47,81 @@ pub fn page() -> (String, String) {
     (PAGE.replace(NONCE, &nonce), policy)
 }
 
-/// `/ui/state`: the answer of `GetStatus`, what would happen without the primary, and the newest events,
-/// as far as everybody may see them.
+/// Builds `/ui/state`: the public parts of the cluster status, the predicted failover and the
+/// recent events.
 pub fn state(
-    board: &Board,
+    local_status: &Board,
     lease: &dyn LeaseView,
     foresight: &dyn Foresight,
     wall: Duration,
 ) -> Value {
-    let found = status::of(board, lease, foresight);
+    let cluster_status = status::of(local_status, lease, foresight);
     let now = lease.now();
     let open = |request: &&v1::Request| {
         let step = request.step();
         step != v1::RequestStep::Done && step != v1::RequestStep::Failed
     };
-    let members = found.members.iter().map(|it| member(&found, it));
-    let would = foresight.explain(board);
-    let is_clear = would.first().is_some_and(|(code, _)| code == CHOSEN);
-    let mut eligible = found.candidates.iter().filter(|it| it.is_eligible);
-    let successor = eligible.next().filter(|_| is_clear);
-    let events = events::newest(&board.state, EVENTS);
+    let members = cluster_status.members.iter().map(|member_status| member(&cluster_status, member_status));
+    let prediction = foresight.explain(local_status);
+    let can_fail_over = prediction.first().is_some_and(|(code, _)| code == CHOSEN);
+    let mut eligible = cluster_status.candidates.iter().filter(|candidate| candidate.is_eligible);
+    let successor = eligible.next().filter(|_| can_fail_over);
+    let events = events::newest(&local_status.state, EVENTS);
     json!({
-        "cluster": found.cluster,
-        "answered_by": found.answered_by,
+        "cluster": cluster_status.cluster,
+        "answered_by": cluster_status.answered_by,
         "version": VERSION,
         "time": timestamp_iso(millis(wall)),
         "at_unix_ms": millis(wall),
-        "old_because": old_because(board, &found, now),
-        "epoch": found.epoch,
-        "primary": some(&found.primary),
-        "reign": found.reign.as_ref().map(|reign| json!({
-            "holder": reign.holder,
-            "phase": reign.phase,
-            "timeline": reign.timeline,
-            "is_activated": reign.is_activated,
-            "ended_because": reign.ended_because,
+        "old_because": old_because(local_status, &cluster_status, now),
+        "epoch": cluster_status.epoch,
+        "primary": some(&cluster_status.primary),
+        "reign": cluster_status.reign.as_ref().map(|epoch_state| json!({
+            "holder": epoch_state.holder,
+            "phase": epoch_state.phase,
+            "timeline": epoch_state.timeline,
+            "is_activated": epoch_state.is_activated,
+            "ended_because": epoch_state.ended_because,
         })),
         "lease": json!({
-            "left_ms": found.lease_left_ms,
-            "length_ms": found.lease_ms,
-            "fence_in_ms": found.fence_in_ms,
+            "left_ms": cluster_status.lease_left_ms,
+            "length_ms": cluster_status.lease_ms,
+            "fence_in_ms": cluster_status.fence_in_ms,
         }),
         "voters": json!({
-            "up": found.voters_up,
-            "total": found.voters_total,
-            "tolerance": found.failure_tolerance,
-            "leader": some(&found.raft_leader),
+            "up": cluster_status.voters_up,
+            "total": cluster_status.voters_total,
+            "tolerance": cluster_status.failure_tolerance,
+            "leader": some(&cluster_status.raft_leader),
         }),
-        "pause": found.pause.as_ref().map(|pause| json!({
+        "pause": cluster_status.pause.as_ref().map(|pause| json!({
             "by": pause.by,
             "time": timestamp_iso(pause.at_unix_ms),
         })),
-        "maintenance": found.maintenance.iter().map(|it| json!({
-            "member": it.member,
-            "until": timestamp_iso(it.until_unix_ms),
-            "by": it.by,
+        "maintenance": cluster_status.maintenance.iter().map(|maintenance| json!({
+            "member": maintenance.member,
+            "until": timestamp_iso(maintenance.until_unix_ms),
+            "by": maintenance.by,
         })).collect::<Vec<_>>(),
-        "schedules": found.schedules.iter().map(|it| json!({
-            "text": it.text, "due": it.due, "by": it.by,
+        "schedules": cluster_status.schedules.iter().map(|schedule| json!({
+            "text": schedule.text, "due": schedule.due, "by": schedule.by,
         })).collect::<Vec<_>>(),
-        "durability": durability(&found),
-        "blocked": found.blocked.as_ref().map(|blocked| json!({
-            "missing": blocked.missing.iter().map(|it| &it.member).collect::<Vec<_>>(),
+        "durability": durability(&cluster_status),
+        "blocked": cluster_status.blocked.as_ref().map(|blocked| json!({
+            "missing": blocked.missing.iter().map(|missing| &missing.member).collect::<Vec<_>>(),
             "at_risk": blocked.at_risk,
         })),
-        "archive": archive(&found),
+        "archive": archive(&cluster_status),
         "members": members.collect::<Vec<_>>(),
-        "successor": successor.map(|it| &it.member),
-        "if_primary_died": would
+        "successor": successor.map(|candidate| &candidate.member),
+        "if_primary_died": prediction
             .iter()
             .map(|(code, text)| json!({ "code": code, "text": text }))
             .collect::<Vec<_>>(),
-        "decisions": found.verdicts.iter().map(|line| json!({
+        "decisions": cluster_status.verdicts.iter().map(|line| json!({
             "rule": line.rule, "code": line.code, "text": line.text, "age_ms": line.age_ms,
         })).collect::<Vec<_>>(),
-        "requests": found.requests.iter().filter(open).map(|request| json!({
+        "requests": cluster_status.requests.iter().filter(open).map(|request| json!({
             "id": request.id, "by": request.by, "to": some(&request.to), "text": request.text,
         })).collect::<Vec<_>>(),
         "events": events.iter().map(events::json).collect::<Vec<_>>(),
@@ -134,47 +136,48 @@ fn some(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Why what this member shows may not be so any more; none while it hears the cluster.
+/// Explains why this member's view may be stale, or returns `None` while it is in contact with the
+/// cluster.
 fn old_because(
-    board: &Board,
-    found: &v1::Status,
+    local_status: &Board,
+    cluster_status: &v1::Status,
     now: cluster_core::model::lease::Moment,
 ) -> Option<String> {
-    let me = &board.me;
-    if board.state.identity.is_none() {
-        return Some(format!("{me} waits for the group to form"));
+    let me = &local_status.me;
+    if local_status.state.identity.is_none() {
+        return Some(format!("{me} is waiting for the cluster to form"));
     }
-    let limit = board.times.lease;
-    let heard = now.since(board.merged_at);
-    if heard > limit {
-        let seconds = heard.as_secs();
+    let limit = local_status.times.lease;
+    let since_contact = now.since(local_status.merged_at);
+    if since_contact > limit {
+        let seconds = since_contact.as_secs();
         return Some(format!(
-            "{me} has heard nothing of the cluster for {seconds} s"
+            "{me} has had no contact with the cluster for {seconds} s"
         ));
     }
-    let quorum_age = board.raft.quorum_age.filter(|age| *age > limit);
+    let quorum_age = local_status.raft.quorum_age.filter(|age| *age > limit);
     if let Some(age) = quorum_age {
         let seconds = age.as_secs();
         return Some(format!(
-            "{me} leads, and has heard no majority for {seconds} s"
+            "{me} is the Raft leader but has had no contact with a majority for {seconds} s"
         ));
     }
-    if found.voters_up * 2 <= found.voters_total {
+    if cluster_status.voters_up * 2 <= cluster_status.voters_total {
         return Some(format!(
-            "{me} hears {} of {} voters, which is no majority",
-            found.voters_up, found.voters_total
+            "{me} can reach only {} of {} voters, which is not a majority",
+            cluster_status.voters_up, cluster_status.voters_total
         ));
     }
     None
 }
 
-fn durability(found: &v1::Status) -> Value {
-    let confirming = found.confirming.clone().unwrap_or_default();
+fn durability(cluster_status: &v1::Status) -> Value {
+    let confirming = cluster_status.confirming.clone().unwrap_or_default();
     json!({
-        "mode": found.mode,
+        "mode": cluster_status.mode,
         "wanted_k": confirming.wanted_k,
-        "rule": confirming.in_force.as_ref().map(|rule| json!({
-            "id": rule.id, "k": rule.k, "members": rule.members,
+        "rule": confirming.in_force.as_ref().map(|quorum| json!({
+            "id": quorum.id, "k": quorum.k, "members": quorum.members,
         })),
         "is_proven": confirming.is_proven,
         "proposed": confirming.proposed,
@@ -189,9 +192,10 @@ fn durability(found: &v1::Status) -> Value {
     })
 }
 
-/// Of the member that archives. Why an attempt failed is for `clusterctl status`.
-fn archive(found: &v1::Status) -> Option<Value> {
-    let archive = found.members.iter().find_map(|it| it.archive.as_ref())?;
+/// Returns the state of the member that archives WAL. Error messages are shown only by `clusterctl
+/// status`.
+fn archive(cluster_status: &v1::Status) -> Option<Value> {
+    let archive = cluster_status.members.iter().find_map(|member_status| member_status.archive.as_ref())?;
     Some(json!({
         "recoverable_unix_ms": archive.recoverable_unix_ms,
         "waiting": archive.waiting,
@@ -199,31 +203,31 @@ fn archive(found: &v1::Status) -> Option<Value> {
     }))
 }
 
-fn member(found: &v1::Status, it: &v1::MemberStatus) -> Value {
+fn member(cluster_status: &v1::Status, member_status: &v1::MemberStatus) -> Value {
     let lsn = |at: Option<u64>| at.map(|at| cluster_core::model::Lsn(at).to_string());
     json!({
-        "name": it.name,
-        "role": explain::role_word(it.role()),
-        "state": it.state,
-        "is_heard": it.report_age_ms.is_some_and(|age| age <= found.lease_ms),
-        "report_age_ms": it.report_age_ms,
-        "timeline": it.timeline,
-        "lsn": lsn(it.receive_lsn.max(it.replay_lsn)),
-        "receive_lag_bytes": it.receive_lag_bytes,
-        "replay_lag_bytes": it.replay_lag_bytes,
-        "replay_delay_ms": it.replay_delay_ms,
-        "is_raft_leader": it.is_raft_leader,
-        "is_voter": it.is_voter,
-        "confirms": it.confirms,
-        "busy": it.busy.as_ref().map(|busy| json!({
+        "name": member_status.name,
+        "role": explain::role_word(member_status.role()),
+        "state": member_status.state,
+        "is_heard": member_status.report_age_ms.is_some_and(|age| age <= cluster_status.lease_ms),
+        "report_age_ms": member_status.report_age_ms,
+        "timeline": member_status.timeline,
+        "lsn": lsn(member_status.receive_lsn.max(member_status.replay_lsn)),
+        "receive_lag_bytes": member_status.receive_lag_bytes,
+        "replay_lag_bytes": member_status.replay_lag_bytes,
+        "replay_delay_ms": member_status.replay_delay_ms,
+        "is_raft_leader": member_status.is_raft_leader,
+        "is_voter": member_status.is_voter,
+        "confirms": member_status.confirms,
+        "busy": member_status.busy.as_ref().map(|busy| json!({
             "with": busy.with,
             "for_ms": busy.for_ms,
             "done_bytes": busy.done_bytes,
             "total_bytes": busy.total_bytes,
         })),
-        "version": it.version,
-        "server_version": it.server_version,
-        "why": explain::member(found, it)
+        "version": member_status.version,
+        "server_version": member_status.server_version,
+        "why": explain::member(cluster_status, member_status)
             .into_iter()
             .map(|line| json!({ "code": line.code, "text": line.text }))
             .collect::<Vec<_>>(),

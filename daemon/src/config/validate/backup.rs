@@ -1,4 +1,4 @@
-//! `[backup]`.
+//! Validates `[backup]` and `[standby_cluster]`.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,31 +11,31 @@ use super::super::file::{BackupTable, CopyTable, File};
 use super::super::{BackupConfig, CopyConfig, ExternalArchiver, ReadRepository, Secret};
 use super::Check;
 
-/// Each look is a statement, and an object when something was written.
+/// Each interval costs one query, plus one uploaded object if WAL was written.
 const STREAM_INTERVALS: RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(60);
 
-/// Each copying lists both repositories.
+/// Each synchronization lists both repositories.
 const SHORTEST_COPY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Each piece is an object, and a line of the manifest.
+/// Each chunk costs one object and one manifest line.
 const SMALLEST_PIECE: u64 = 1 << 20;
 
 impl Check<'_> {
     pub(super) fn backup(&mut self, table: &BackupTable) -> BackupConfig {
-        let place = &table.repository;
-        self.repository("backup", place, table.credentials.as_deref());
-        if pgbackrest::is_place(place) {
+        let location = &table.repository;
+        self.repository("backup", location, table.credentials.as_deref());
+        if pgbackrest::is_place(location) {
             self.left_to_pgbackrest(table);
         }
         let copies = (table.copies.iter().enumerate())
-            .map(|(number, copy)| self.copy(number, copy, place))
+            .map(|(number, copy)| self.copy(number, copy, location))
             .collect();
         let mut recipients = Vec::new();
         for text in &table.recipients {
             match text.parse::<Recipient>() {
                 Ok(recipient) => recipients.push(recipient),
-                Err(why) => self.problem("backup.recipients", why),
+                Err(error) => self.problem("backup.recipients", error),
             }
         }
         let max_rate = table.max_rate.as_deref();
@@ -43,7 +43,7 @@ impl Check<'_> {
         let piece = table.piece_size.as_deref().map(|text| {
             let bytes = self.bytes("backup.piece_size", text);
             if (1..SMALLEST_PIECE).contains(&bytes) {
-                self.problem("backup.piece_size", format!("`{text}` (at least 1MB)"));
+                self.problem("backup.piece_size", format!("`{text}` is too small (at least 1MB)"));
             }
             bytes.max(SMALLEST_PIECE)
         });
@@ -62,7 +62,7 @@ impl Check<'_> {
         let audit_interval = self.duration("backup.audit_interval", &table.audit_interval);
         let stream_interval = self.duration("backup.stream_interval", &table.stream_interval);
         if !stream_interval.is_zero() && !STREAM_INTERVALS.contains(&stream_interval) {
-            let text = format!("`{}` (0, or 50ms to 1min)", table.stream_interval);
+            let text = format!("`{}` is out of range (0, or 50ms to 1min)", table.stream_interval);
             self.problem("backup.stream_interval", text);
         }
         BackupConfig {
@@ -71,7 +71,7 @@ impl Check<'_> {
             read_credentials: table.read_credentials.clone(),
             prune_credentials: table.prune_credentials.clone(),
             identity: table.identity.clone(),
-            repository: place.clone(),
+            repository: location.clone(),
             options: Options {
                 credentials: table.credentials.clone(),
                 recipients,
@@ -84,7 +84,7 @@ impl Check<'_> {
         }
     }
 
-    /// Takes the two commands out of a member's parameters.
+    /// Removes `archive_command` and `restore_command` from a member's parameters and returns them.
     pub(super) fn external_archiver(
         &mut self,
         parameters: &mut BTreeMap<String, toml::Value>,
@@ -114,27 +114,28 @@ impl Check<'_> {
 
     pub(super) fn followed(&mut self, file: &File) -> Option<ReadRepository> {
         let table = file.standby_cluster.as_ref()?;
-        let place = &table.repository;
-        self.repository("standby_cluster", place, table.credentials.as_deref());
-        let own = file.backup.as_ref();
-        if own.is_some_and(|own| is_same_place(&own.repository, place)) {
-            let text = "is backup.repository itself: once promoted, this cluster must not write where the other one does (another one there)";
+        let location = &table.repository;
+        self.repository("standby_cluster", location, table.credentials.as_deref());
+        let backup = file.backup.as_ref();
+        if backup.is_some_and(|backup| is_same_place(&backup.repository, location)) {
+            let text = "same as backup.repository; after promotion this cluster must not write to the \
+             upstream cluster's repository (use a different repository for backups)";
             self.problem("standby_cluster.repository", text);
         }
         if let Some(file) = &table.identity {
             self.private("standby_cluster.identity", file);
         }
         Some(ReadRepository {
-            repository: place.clone(),
+            repository: location.clone(),
             credentials: table.credentials.clone(),
             identity: table.identity.clone(),
-            binary: binary_of(own),
+            binary: binary_of(backup),
         })
     }
 
-    /// What pgBackRest's own configuration says.
+    /// Rejects the keys whose function belongs in pgBackRest's own configuration.
     fn left_to_pgbackrest(&mut self, table: &BackupTable) {
-        for (key, is_given, own) in [
+        for (key, is_given, pgbackrest_option) in [
             (
                 "recipients",
                 !table.recipients.is_empty(),
@@ -154,39 +155,40 @@ impl Check<'_> {
             ),
         ] {
             if is_given {
-                let text = format!("pgBackRest does that its own way (leave it out; its {own})");
+                let text = format!("not supported with pgBackRest (remove it and see {pgbackrest_option} in the pgBackRest \
+                 configuration)");
                 self.problem(&format!("backup.{key}"), text);
             }
         }
     }
 
-    /// The two keys that say where a repository is, in this table.
-    pub(super) fn repository(&mut self, table: &str, place: &str, credentials: Option<&Path>) {
-        let is_path = !place.contains("://") && !pgbackrest::is_place(place);
+    /// Validates the `repository` and `credentials` keys of `table`.
+    pub(super) fn repository(&mut self, table: &str, location: &str, credentials: Option<&Path>) {
+        let is_path = !location.contains("://") && !pgbackrest::is_place(location);
         if is_path {
-            self.directory(&format!("{table}.repository"), Path::new(place));
+            self.directory(&format!("{table}.repository"), Path::new(location));
         }
         if let Some(path) = credentials.filter(|path| !path.is_absolute()) {
-            let text = format!("`{}` is relative (an absolute path)", path.display());
+            let text = format!("`{}` is relative (use an absolute path)", path.display());
             self.problem(&format!("{table}.credentials"), text);
-        } else if !is_path || place.starts_with('/') {
-            let found = cluster_backup::problems(place, credentials);
-            let found = found.into_iter().map(|why| format!("{table}.{why}"));
-            self.problems.extend(found);
+        } else if !is_path || location.starts_with('/') {
+            let problems = cluster_backup::problems(location, credentials);
+            let problems = problems.into_iter().map(|error| format!("{table}.{error}"));
+            self.problems.extend(problems);
         }
     }
 
-    fn copy(&mut self, number: usize, copy: &CopyTable, first: &str) -> CopyConfig {
+    fn copy(&mut self, number: usize, copy: &CopyTable, main_location: &str) -> CopyConfig {
         let table = format!("backup.copies[{number}]");
         self.repository(&table, &copy.repository, copy.credentials.as_deref());
-        if is_same_place(&copy.repository, first) {
-            let text = "is backup.repository itself (another place)";
+        if is_same_place(&copy.repository, main_location) {
+            let text = "same as backup.repository (use a different location)";
             self.problem(&format!("{table}.repository"), text);
         }
         let key = format!("{table}.interval");
         let interval = self.duration(&key, &copy.interval);
         if interval < SHORTEST_COPY_INTERVAL {
-            self.problem(&key, format!("`{}` (at least 1s)", copy.interval));
+            self.problem(&key, format!("`{}` is too short (at least 1s)", copy.interval));
         }
         CopyConfig {
             repository: copy.repository.clone(),
@@ -200,11 +202,11 @@ pub(super) fn is_same_place(one: &str, other: &str) -> bool {
     one.trim_end_matches('/') == other.trim_end_matches('/')
 }
 
-/// `clusterd-backup`: the one that is named, else the one beside this program.
+/// Returns the configured `clusterd-backup` binary, or the one next to the running executable.
 pub(super) fn binary_of(table: Option<&BackupTable>) -> PathBuf {
     let named = table.and_then(|table| table.binary.clone());
     named.unwrap_or_else(|| {
-        let own = std::env::current_exe().unwrap_or_default();
-        own.with_file_name("clusterd-backup")
+        let current_exe = std::env::current_exe().unwrap_or_default();
+        current_exe.with_file_name("clusterd-backup")
     })
 }

@@ -1,4 +1,4 @@
-//! `[bootstrap]`.
+//! Validates `[bootstrap]`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use super::Check;
 use super::backup::{binary_of, is_same_place};
 use super::callbacks::no_program;
 
-/// Options of initdb that say something about the data and nothing about what clusterd sees to: place, names,
-/// passwords, access, checksums, parameters. Source: PostgreSQL's documentation, initdb, 13 to 18.
-/// What initdb only writes into postgresql.conf, such as `--lc-monetary`, is a parameter here.
+/// The allowed `initdb` options (PostgreSQL 13 to 18). clusterd itself controls paths, names,
+/// passwords, authentication, checksums and parameters. Options that only write to
+/// `postgresql.conf`, such as `--lc-monetary`, must be given as parameters.
 const INITDB_OPTIONS: [&str; 6] = [
     "--locale-provider",
     "--builtin-locale",
@@ -23,7 +23,7 @@ const INITDB_OPTIONS: [&str; 6] = [
     "--lc-ctype",
 ];
 
-/// Whoever restores a large backup needs hours.
+/// Generous, because restoring a large backup takes hours.
 const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl Check<'_> {
@@ -34,25 +34,26 @@ impl Check<'_> {
         backup: Option<&BackupTable>,
     ) -> BootstrapConfig {
         if kind == MemberKind::Witness && *table != BootstrapTable::default() {
-            self.problem("bootstrap", "a witness makes no data (leave the table out)");
+            self.problem("bootstrap", "a witness has no data directory to bootstrap (remove this table)");
         }
         for option in &table.initdb_options {
             let name = option.split_once('=').map(|(name, _)| name);
             if !name.is_some_and(|name| INITDB_OPTIONS.contains(&name)) {
-                let known = INITDB_OPTIONS.join("=…, ");
-                let text = format!("`{option}` cannot be given here (known: {known}=…)");
+                let allowed = INITDB_OPTIONS.join("=…, ");
+                let text = format!("`{option}` is not allowed (allowed: {allowed}=…)");
                 self.problem("bootstrap.initdb_options", text);
             }
         }
-        let ways = [
+        let methods = [
             ("bootstrap.restore", table.restore.is_some()),
             ("bootstrap.command", !table.command.is_empty()),
             ("bootstrap.initdb_options", !table.initdb_options.is_empty()),
         ];
-        let mut given = ways.iter().filter(|(_, is_given)| *is_given);
+        let mut given = methods.iter().filter(|(_, is_given)| *is_given);
         if let (Some((first, _)), Some((second, _))) = (given.next(), given.next()) {
             let text = format!(
-                "not together with {first}, which makes the first data in the place of initdb"
+                "cannot be combined with {first}, which creates the data directory instead \
+                 of initdb"
             );
             self.problem(second, text);
         }
@@ -62,8 +63,8 @@ impl Check<'_> {
         ];
         for (key, command) in programs {
             let program = command.first().map(Path::new);
-            if let Some(why) = program.and_then(no_program) {
-                self.problem(key, why);
+            if let Some(problem) = program.and_then(no_program) {
+                self.problem(key, problem);
             }
         }
         for file in &table.post_sql {
@@ -71,7 +72,7 @@ impl Check<'_> {
         }
         let time_limit = self.duration("bootstrap.time_limit", &table.time_limit);
         if !(Duration::from_secs(1)..=LONGEST).contains(&time_limit) {
-            self.problem("bootstrap.time_limit", "not between 1s and 168h");
+            self.problem("bootstrap.time_limit", "out of range (1s to 168h)");
         }
         BootstrapConfig {
             initdb_options: table.initdb_options.clone(),
@@ -86,12 +87,13 @@ impl Check<'_> {
         }
     }
 
-    /// The program that restores, and its arguments.
-    fn restore(&mut self, table: &BootstrapRestoreTable, own: Option<&BackupTable>) -> Vec<String> {
-        let place = &table.repository;
-        self.repository("bootstrap.restore", place, table.credentials.as_deref());
-        if own.is_some_and(|own| is_same_place(&own.repository, place)) {
-            let text = "is backup.repository itself: the new cluster must not write where the old one did (another one there)";
+    /// Builds the command line that bootstraps from a backup.
+    fn restore(&mut self, table: &BootstrapRestoreTable, backup: Option<&BackupTable>) -> Vec<String> {
+        let location = &table.repository;
+        self.repository("bootstrap.restore", location, table.credentials.as_deref());
+        if backup.is_some_and(|backup| is_same_place(&backup.repository, location)) {
+            let text = "same as backup.repository; the new cluster must not write to the old cluster's \
+             repository (use a different repository for backups)";
             self.problem("bootstrap.restore.repository", text);
         }
         if let Some(file) = &table.identity {
@@ -114,25 +116,26 @@ impl Check<'_> {
             ("--name", table.name.clone()),
         ];
         if targets.iter().filter(|(_, value)| value.is_some()).count() > 1 {
-            let text = "more than one of to, lsn, xid, name (one, or none for everything that was archived)";
+            let text = "more than one of to, lsn, xid and name is set (set one, or none to replay all \
+             archived WAL)";
             self.problem("bootstrap.restore", text);
         }
         let file = |path: &Option<std::path::PathBuf>| {
             path.as_ref().map(|path| path.display().to_string())
         };
-        let more = [
-            ("--repository", Some(place.clone())),
+        let options = [
+            ("--repository", Some(location.clone())),
             ("--credentials", file(&table.credentials)),
             ("--identity", file(&table.identity)),
-            ("--database", table.database.map(|it| it.to_string())),
+            ("--database", table.database.map(|identifier| identifier.to_string())),
             ("--backup", table.backup.clone()),
         ];
         let mut command = vec![
-            binary_of(own).display().to_string(),
+            binary_of(backup).display().to_string(),
             "rebuild".to_owned(),
             "--unattended".to_owned(),
         ];
-        for (flag, value) in more.into_iter().chain(targets) {
+        for (flag, value) in options.into_iter().chain(targets) {
             command.extend(value.into_iter().flat_map(|value| [flag.to_owned(), value]));
         }
         command.extend(table.stop_at_gap.then(|| "--stop-at-gap".to_owned()));

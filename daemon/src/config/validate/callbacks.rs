@@ -1,4 +1,4 @@
-//! `[callbacks]`.
+//! Validates `[callbacks]`.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,14 +11,15 @@ use super::super::CallbackProgram;
 use super::super::file::{CallbackTable, CallbacksTable};
 use super::Check;
 
-/// Long enough for an address to move or a name server to be told, short enough that one that hangs is
-/// noticed the same minute.
+/// Long enough to move a virtual IP or update DNS, short enough to notice a hung callback within a
+/// minute.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
-/// Of those that are waited for: a switchover that a program holds up for longer is none any more.
+/// The default for blocking callbacks, which delay a switchover.
 const AWAITED_LIMIT: Duration = Duration::from_secs(10);
-/// Beside it the step of a switchover that it delays (30 s) must have room for the rest.
+/// The switchover step that a blocking callback delays has 30 s, and needs some of that for other
+/// work.
 const LONGEST_AWAITED: Duration = Duration::from_secs(20);
-/// Whoever needs longer begins something and ends.
+/// A callback that needs longer should start a background job and exit.
 const LONGEST: Duration = Duration::from_secs(3600);
 
 impl Check<'_> {
@@ -33,20 +34,20 @@ impl Check<'_> {
         if kind == MemberKind::Witness {
             self.problem(
                 "callbacks",
-                "a witness has no PostgreSQL to tell of (leave the table out)",
+                "a witness has no PostgreSQL and runs no callbacks (remove this table)",
             );
         }
-        let usual = (TIME_LIMIT, LONGEST);
-        let waited_for = (AWAITED_LIMIT, LONGEST_AWAITED);
+        let background = (TIME_LIMIT, LONGEST);
+        let blocking = (AWAITED_LIMIT, LONGEST_AWAITED);
         let named = [
-            ("on_start", &table.on_start, usual),
-            ("on_stop", &table.on_stop, usual),
-            ("on_restart", &table.on_restart, usual),
-            ("on_role_change", &table.on_role_change, usual),
-            ("on_reload", &table.on_reload, usual),
-            ("post_activate", &table.post_activate, usual),
-            ("before_stop", &table.before_stop, waited_for),
-            ("pre_promote", &table.pre_promote, waited_for),
+            ("on_start", &table.on_start, background),
+            ("on_stop", &table.on_stop, background),
+            ("on_restart", &table.on_restart, background),
+            ("on_role_change", &table.on_role_change, background),
+            ("on_reload", &table.on_reload, background),
+            ("post_activate", &table.post_activate, background),
+            ("before_stop", &table.before_stop, blocking),
+            ("pre_promote", &table.pre_promote, blocking),
         ];
         let mut programs = BTreeMap::new();
         for (name, callback, limits) in named {
@@ -65,10 +66,10 @@ impl Check<'_> {
     ) -> CallbackProgram {
         let key = format!("callbacks.{name}.command");
         match table.command.first() {
-            None => self.problem(&key, "empty (a list: the program, then its arguments)"),
+            None => self.problem(&key, "empty (expected a list: the executable, then its arguments)"),
             Some(program) => {
-                if let Some(why) = no_program(Path::new(program)) {
-                    self.problem(&key, why);
+                if let Some(problem) = no_program(Path::new(program)) {
+                    self.problem(&key, problem);
                 }
             }
         }
@@ -80,7 +81,7 @@ impl Check<'_> {
         let shortest = Duration::from_secs(1);
         if table.time_limit.is_some() && !(shortest..=longest).contains(&time_limit) {
             let seconds = longest.as_secs();
-            self.problem(&key, format!("not between 1s and {seconds}s"));
+            self.problem(&key, format!("out of range (1s to {seconds}s)"));
         }
         CallbackProgram {
             command: table.command.clone(),
@@ -89,19 +90,20 @@ impl Check<'_> {
     }
 }
 
-/// Why this is nothing to run, if so. Who may write it may do what PostgreSQL's user may.
+/// Returns why `path` must not be run, if anything. A world-writable executable would give every
+/// user the privileges of the PostgreSQL user.
 pub(super) fn no_program(path: &Path) -> Option<String> {
     let shown = path.display();
     if !path.is_absolute() {
-        return Some(format!("`{shown}` is relative (an absolute path)"));
+        return Some(format!("`{shown}` is relative (use an absolute path)"));
     }
-    let found = match std::fs::metadata(path) {
-        Ok(found) => found,
-        Err(error) => return Some(format!("{shown} cannot be looked at: {error}")),
+    let metadata = match std::fs::metadata(path) {
+        Ok(metadata) => metadata,
+        Err(error) => return Some(format!("could not stat {shown}: {error}")),
     };
-    let mode = found.permissions().mode();
-    if !found.is_file() || mode & 0o111 == 0 {
-        return Some(format!("{shown} is no program (chmod +x it)"));
+    let mode = metadata.permissions().mode();
+    if !metadata.is_file() || mode & 0o111 == 0 {
+        return Some(format!("{shown} is not an executable file (run chmod +x)"));
     }
-    (mode & 0o002 != 0).then(|| format!("{shown} can be written by every user (chmod o-w it)"))
+    (mode & 0o002 != 0).then(|| format!("{shown} is writable by all users (run chmod o-w)"))
 }

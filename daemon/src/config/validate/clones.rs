@@ -1,4 +1,4 @@
-//! How copies are made for standbys: the `clone_…` keys of `[postgres]`.
+//! Validates the `clone_*` keys of `[postgres]`, which control how standbys are created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -7,8 +7,9 @@ use super::super::file::PostgresTable;
 use super::Check;
 use super::callbacks::no_program;
 
-/// Options of pg_basebackup that do not say what clusterd sees to (places, WAL, rate, compression), and whether they
-/// take a value. Without a manifest the copy could not be checked. Source: PostgreSQL's documentation, 13 to 18.
+/// The allowed `pg_basebackup` options (PostgreSQL 13 to 18) and whether each takes a value.
+/// clusterd itself controls paths, WAL, rate and compression, and needs the manifest to verify the
+/// copy.
 const CLONE_OPTIONS: [(&str, bool); 5] = [
     ("--checkpoint", true),
     ("--label", true),
@@ -18,22 +19,22 @@ const CLONE_OPTIONS: [(&str, bool); 5] = [
 ];
 
 impl Check<'_> {
-    /// Whether the repository comes first. What a server has is always the last way: without it a backup that is gone would
-    /// leave a cluster with one copy.
+    /// Returns whether the repository is tried first. `basebackup` must be the last method, because
+    /// otherwise a missing backup would leave the cluster with a single copy of its data.
     pub(super) fn clone_methods(&mut self, table: &PostgresTable) -> bool {
         if let Some(method) = &table.clone_compression
             && !["gzip", "lz4", "zstd"].contains(&method.as_str())
         {
-            let text = format!("`{method}` is no compression (gzip, lz4 or zstd)");
+            let text = format!("unknown compression method `{method}` (expected gzip, lz4 or zstd)");
             self.problem("postgres.clone_compression", text);
         }
         let methods: Vec<&str> = table.clone_methods.iter().map(String::as_str).collect();
-        if let Some(why) = table
+        if let Some(problem) = table
             .clone_command
             .first()
-            .and_then(|it| no_program(Path::new(it)))
+            .and_then(|program| no_program(Path::new(program)))
         {
-            self.problem("postgres.clone_command", why);
+            self.problem("postgres.clone_command", problem);
         }
         let (from_backup, by_command) = match methods.as_slice() {
             ["basebackup"] => (false, false),
@@ -41,55 +42,56 @@ impl Check<'_> {
             ["command", "basebackup"] => (false, true),
             ["repository", "command", "basebackup"] => (true, true),
             _ => {
-                let text = "not \"basebackup\", with \"repository\", \"command\" or both in this order before it";
+                let text = "must end with \"basebackup\", optionally preceded by \"repository\", \
+                 \"command\" or both in that order";
                 self.problem("postgres.clone_methods", text);
                 return false;
             }
         };
         if by_command == table.clone_command.is_empty() {
             let text =
-                "belongs to the method \"command\" of postgres.clone_methods (both or neither)";
+                "must be set if and only if postgres.clone_methods includes \"command\"";
             self.problem("postgres.clone_command", text);
         }
         from_backup
     }
 
-    pub(super) fn clone_options(&mut self, written: &[String]) -> Vec<String> {
-        for option in written {
+    pub(super) fn clone_options(&mut self, options: &[String]) -> Vec<String> {
+        for option in options {
             let name = option.split('=').next().unwrap_or_default();
             let has_value = option.contains('=');
             let known = CLONE_OPTIONS.iter().find(|(known, _)| *known == name);
-            if known.is_none_or(|(_, takes_one)| *takes_one != has_value) {
-                let shown = |(name, takes_one): &(&str, bool)| match takes_one {
+            if known.is_none_or(|(_, takes_value)| *takes_value != has_value) {
+                let shown = |(name, takes_value): &(&str, bool)| match takes_value {
                     true => format!("{name}=…"),
                     false => (*name).to_owned(),
                 };
                 let all: Vec<String> = CLONE_OPTIONS.iter().map(shown).collect();
                 let text = format!(
-                    "`{option}` cannot be given here (known: {})",
+                    "`{option}` is not allowed (allowed: {})",
                     all.join(", ")
                 );
                 self.problem("postgres.clone_options", text);
             }
         }
-        written.to_vec()
+        options.to_vec()
     }
 
     pub(super) fn tablespace_map(&mut self, table: &PostgresTable) -> BTreeMap<PathBuf, PathBuf> {
         let key = "postgres.tablespace_map";
         let mut taken = BTreeSet::new();
-        for (theirs, ours) in &table.tablespace_map {
-            if !theirs.is_absolute() {
-                let text = format!("`{}` is relative (an absolute path)", theirs.display());
+        for (source, destination) in &table.tablespace_map {
+            if !source.is_absolute() {
+                let text = format!("`{}` is relative (use an absolute path)", source.display());
                 self.problem(key, text);
             }
-            self.directory(key, ours);
-            if ours.starts_with(&table.data_dir) {
-                let text = format!("{} is inside postgres.data_dir", ours.display());
+            self.directory(key, destination);
+            if destination.starts_with(&table.data_dir) {
+                let text = format!("{} is inside postgres.data_dir", destination.display());
                 self.problem(key, text);
             }
-            if !taken.insert(ours) {
-                let text = format!("{} is there twice (one for each)", ours.display());
+            if !taken.insert(destination) {
+                let text = format!("{} is listed twice (each tablespace needs its own directory)", destination.display());
                 self.problem(key, text);
             }
         }
@@ -98,7 +100,7 @@ impl Check<'_> {
 
     pub(super) fn clone_rate(&mut self, text: Option<&str>) -> Option<u32> {
         let bytes = self.bytes("postgres.clone_rate_limit", text?);
-        // Source: pg_basebackup --max-rate takes 32 kB to 1024 MB a second.
+        // `pg_basebackup --max-rate` accepts 32 kB to 1024 MB per second.
         let kilobytes = u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
         if bytes == 0 {
             return None;
@@ -106,7 +108,7 @@ impl Check<'_> {
         if !(32..=1 << 20).contains(&kilobytes) {
             self.problem(
                 "postgres.clone_rate_limit",
-                "out of range (32kB to 1GB a second)",
+                "out of range (32kB to 1GB per second)",
             );
         }
         Some(kilobytes)

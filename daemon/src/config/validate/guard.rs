@@ -1,4 +1,4 @@
-//! Table `[guard]`.
+//! Validates `[guard]`.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ impl Check<'_> {
             "daemon" => GuardStarter::Daemon,
             "service" => GuardStarter::Service,
             other => {
-                let text = format!("`{other}` is nobody who starts it (daemon or service)");
+                let text = format!("invalid value `{other}` (expected daemon or service)");
                 self.problem("guard.started_by", text);
                 GuardStarter::Daemon
             }
@@ -24,14 +24,14 @@ impl Check<'_> {
         if let Some(socket) = &table.socket
             && !socket.is_absolute()
         {
-            self.problem("guard.socket", "relative (an absolute path)");
+            self.problem("guard.socket", "the path is relative (use an absolute path)");
         }
         let cgroup = match table.cgroup.as_str() {
             "auto" => CgroupConfig::Auto,
             "none" => CgroupConfig::None,
             path => {
                 if !Path::new(path).join("cgroup.procs").exists() {
-                    let text = format!("{path} is no cgroup v2 directory (auto, none, or a path)");
+                    let text = format!("{path} is not a cgroup v2 directory (expected auto, none or a path)");
                     self.problem("guard.cgroup", text);
                 }
                 CgroupConfig::Below(path.into())
@@ -40,7 +40,7 @@ impl Check<'_> {
         if table.realtime_priority > 99 {
             self.problem(
                 "guard.realtime_priority",
-                "above 99 (1 to 99; 0 asks for none)",
+                "out of range (1 to 99, or 0 to disable real-time scheduling)",
             );
         }
         if let Some(device) = &table.watchdog
@@ -53,7 +53,7 @@ impl Check<'_> {
         }
         let watchdog_timeout = self.duration("guard.watchdog_timeout", &table.watchdog_timeout);
         if watchdog_timeout.subsec_nanos() != 0 {
-            self.problem("guard.watchdog_timeout", "devices count in whole seconds");
+            self.problem("guard.watchdog_timeout", "must be a whole number of seconds");
         }
         GuardConfig {
             started_by,

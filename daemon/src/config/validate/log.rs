@@ -1,10 +1,10 @@
-//! `[log]`.
+//! Validates `[log]`.
 
 use super::super::file::File;
 use super::super::{LogConfig, LogFormat};
 use super::{Check, scalar};
 
-/// What every line has anyway.
+/// The built-in fields of every log line.
 const TAKEN: [&str; 7] = [
     "time", "level", "target", "message", "member", "epoch", "span",
 ];
@@ -17,7 +17,7 @@ impl Check<'_> {
             other => {
                 self.problem(
                     "log.format",
-                    format!("`{other}` is no format (text or json)"),
+                    format!("unknown format `{other}` (expected text or json)"),
                 );
                 LogFormat::Text
             }
@@ -33,17 +33,17 @@ impl Check<'_> {
             self.directory("log.directory", directory);
         }
         if file.log.keep == 0 {
-            self.problem("log.keep", "0 would keep not even the newest (at least 1)");
+            self.problem("log.keep", "must be at least 1, to keep the newest file");
         }
         let mut fields = std::collections::BTreeMap::new();
         for (name, value) in &file.log.fields {
             let key = format!("log.fields.{name}");
             match scalar(value) {
                 _ if TAKEN.contains(&name.as_str()) => {
-                    self.problem(&key, "is in every line already (another name)");
+                    self.problem(&key, "already a built-in log field (choose another name)");
                 }
                 Some(text) => drop(fields.insert(name.clone(), text)),
-                None => self.problem(&key, "not a single value"),
+                None => self.problem(&key, "expected a single value"),
             }
         }
         LogConfig {

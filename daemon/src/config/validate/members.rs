@@ -1,4 +1,4 @@
-//! The member list, and where this member is reached.
+//! Validates the member list and this member's addresses.
 
 use cluster_core::model::address::Address;
 use cluster_core::model::{Addresses, MemberKind, MemberName};
@@ -8,7 +8,8 @@ use crate::config::{ListedMember, Listen, PostgresConfig};
 
 use super::Check;
 
-/// Unset listeners use every address, of IPv6 if that is how the member is reached.
+/// Defaults unset listeners to the wildcard address, using IPv6 if this member's peer address is
+/// IPv6.
 pub(in crate::config) fn default_listeners(file: &mut File) {
     let listed = file.members.iter().find(|member| member.name == file.name);
     let peer = file
@@ -40,18 +41,18 @@ impl Check<'_> {
         if file.members.is_empty() {
             self.problem(
                 "members",
-                "missing (list every first member, this one included)",
+                "missing (list all initial members, including this one)",
             );
             return members;
         }
-        for (place, written) in file.members.iter().enumerate() {
-            let key = |field: &str| format!("members[{place}].{field}");
+        for (index, entry) in file.members.iter().enumerate() {
+            let key = |field: &str| format!("members[{index}].{field}");
             let listed = ListedMember {
-                name: self.name(&key("name"), &written.name, "nobody"),
-                kind: self.kind(&key("kind"), &written.kind),
-                peer: written.peer.clone(),
+                name: self.name(&key("name"), &entry.name, "nobody"),
+                kind: self.kind(&key("kind"), &entry.kind),
+                peer: entry.peer.clone(),
             };
-            self.address(&key("peer"), &written.peer);
+            self.address(&key("peer"), &entry.peer);
             for other in &members {
                 if other.name == listed.name {
                     self.problem(&key("name"), format!("`{}` is listed twice", other.name));
@@ -65,7 +66,7 @@ impl Check<'_> {
         }
         members.sort_by(|a, b| a.name.cmp(&b.name));
         match members.iter().find(|member| member.name == *name) {
-            None => self.problem("members", format!("`{name}` itself is missing in the list")),
+            None => self.problem("members", format!("this member (`{name}`) is missing from the list")),
             Some(own) if own.kind != kind => {
                 self.problem("kind", "differs from this member's entry in members");
             }
@@ -77,14 +78,14 @@ impl Check<'_> {
         {
             self.problem(
                 "members",
-                "only witnesses (at least one has kind = \"database\")",
+                "all members are witnesses (at least one needs kind = \"database\")",
             );
         }
         if members.len() == 2 && !file.accept_no_failover {
             self.problem(
                 "members",
-                "two voters: the loss of either stops all writes and nobody is promoted (add a \
-                 third member or a witness, or set accept_no_failover = true)",
+                "with two voters, losing either one stops all writes and failover is not \
+                 possible (add a third member or a witness, or set accept_no_failover = true)",
             );
         }
         members
@@ -100,7 +101,7 @@ impl Check<'_> {
         let given = &file.advertise;
         let peer = given.peer.clone().or(own_peer).unwrap_or_default();
         let own = peer.parse::<Address>();
-        let beside = |port| {
+        let with_port = |port| {
             own.as_ref()
                 .map(|own| own.with_port(port).to_string())
                 .unwrap_or_default()
@@ -119,11 +120,11 @@ impl Check<'_> {
             http: given
                 .http
                 .clone()
-                .unwrap_or_else(|| beside(listen.http.port())),
+                .unwrap_or_else(|| with_port(listen.http.port())),
             postgres: match (postgres, &given.postgres) {
                 (None, _) => String::new(),
                 (Some(_), Some(text)) => text.clone(),
-                (Some(postgres), None) => beside(postgres.port),
+                (Some(postgres), None) => with_port(postgres.port),
             },
             proxy: given.proxy.clone().unwrap_or_default(),
             peer,
@@ -136,15 +137,15 @@ impl Check<'_> {
             ("listen.http", listen.http.port()),
         ];
         taken.extend(postgres.map(|postgres| ("postgres.port", postgres.port)));
-        for (place, (key, port)) in taken.iter().enumerate() {
-            if let Some((other, _)) = taken[..place].iter().find(|(_, earlier)| earlier == port) {
+        for (index, (key, port)) in taken.iter().enumerate() {
+            if let Some((other, _)) = taken[..index].iter().find(|(_, earlier)| earlier == port) {
                 self.problem(
                     key,
-                    format!("port {port} is also that of {other} (choose another)"),
+                    format!("port {port} is already used by {other} (choose another)"),
                 );
             }
             if *port == 0 && *key == "postgres.port" {
-                self.problem(key, "port 0 is no port (1 to 65535)");
+                self.problem(key, "port 0 is invalid (expected 1 to 65535)");
             }
         }
     }

@@ -1,8 +1,7 @@
-//! From the file as written to [`Config`]: every problem is collected, each as
-//! `key: what is wrong (what would do)`.
+//! Converts the parsed file to [`Config`], collecting all problems as `key: problem (hint)`.
 //!
-//! The one surprise: a bad value never stops the check. A stand-in takes its place so that the rest
-//! can be looked at; the stand-ins never leave this file, because a single problem refuses all.
+//! An invalid value is replaced by a placeholder so that validation can continue. Placeholders
+//! never escape this module, because any problem rejects the whole file.
 
 mod backup;
 mod bootstrap;
@@ -31,58 +30,58 @@ use cluster_core::model::{ClusterName, MemberKind, MemberName, Tags, archive_onl
 use super::file::File;
 use super::{Config, Environment, Listen, units};
 
-/// Turns the file into a config.
+/// Validates the file and converts it to a [`Config`].
 ///
 /// # Errors
-/// Every problem, as `key: what is wrong (what would do)`.
+/// All problems, each as `key: problem (hint)`.
 pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec<String>> {
-    let mut check = Check {
+    let mut validator = Check {
         environment,
         problems: Vec::new(),
     };
     if environment("CLUSTERD_ACCEPT_NO_FAILOVER").is_some_and(|value| value == "1") {
         file.accept_no_failover = true;
     }
-    let cluster: ClusterName = check.name("cluster", &file.cluster, "nobody");
-    let name: MemberName = check.name("name", &file.name, "nobody");
-    let kind = check.kind("kind", &file.kind);
-    check.directory("state_dir", &file.state_dir);
-    let members = check.members(&file, &name, kind);
+    let cluster: ClusterName = validator.name("cluster", &file.cluster, "nobody");
+    let name: MemberName = validator.name("name", &file.name, "nobody");
+    let kind = validator.kind("kind", &file.kind);
+    validator.directory("state_dir", &file.state_dir);
+    let members = validator.members(&file, &name, kind);
     members::default_listeners(&mut file);
     let listen = Listen {
-        grpc: check.listen("listen.grpc", &file.listen.grpc),
-        http: check.listen("listen.http", &file.listen.http),
+        grpc: validator.listen("listen.grpc", &file.listen.grpc),
+        http: validator.listen("listen.http", &file.listen.http),
     };
-    let http_headers = check.headers(&file.listen.headers);
-    let security = check.security(&mut file.security);
-    let mut postgres = check.postgres_of(&mut file, kind);
+    let http_headers = validator.headers(&file.listen.headers);
+    let security = validator.security(&mut file.security);
+    let mut postgres = validator.postgres_of(&mut file, kind);
     let own_peer = members
         .iter()
         .find(|m| m.name == name)
         .map(|m| m.peer.clone());
-    let advertise = check.advertise(&file, own_peer, listen, postgres.as_ref());
-    check.ports(listen, postgres.as_ref());
-    let bootstrap = check.bootstrap(&file.bootstrap, kind, file.backup.as_ref());
-    let guard = check.guard(&file.guard, &file.state_dir);
-    let backup = file.backup.as_ref().map(|table| check.backup(table));
+    let advertise = validator.advertise(&file, own_peer, listen, postgres.as_ref());
+    validator.ports(listen, postgres.as_ref());
+    let bootstrap = validator.bootstrap(&file.bootstrap, kind, file.backup.as_ref());
+    let guard = validator.guard(&file.guard, &file.state_dir);
+    let backup = file.backup.as_ref().map(|table| validator.backup(table));
     if let (Some(postgres), Some(backup)) = (&mut postgres, &backup) {
         postgres.archiver.binary.clone_from(&backup.binary);
     }
-    let followed = check.followed(&file);
-    let callbacks = check.callbacks(file.callbacks.as_ref(), kind);
+    let followed = validator.followed(&file);
+    let callbacks = validator.callbacks(file.callbacks.as_ref(), kind);
     let pgbouncer = file.pgbouncer.as_mut();
-    let pgbouncer = pgbouncer.map(|table| check.pgbouncer(table, kind));
-    let webhooks = check.webhooks(&mut file.webhooks);
-    let tags = check.tags(&file);
-    let log = check.log(&file);
-    let settings = check.settings(&file.settings, &file.preset, &members);
+    let pgbouncer = pgbouncer.map(|table| validator.pgbouncer(table, kind));
+    let webhooks = validator.webhooks(&mut file.webhooks);
+    let tags = validator.tags(&file);
+    let log = validator.log(&file);
+    let settings = validator.settings(&file.settings, &file.preset, &members);
     let raft_preset = file.raft_preset.as_ref().and_then(|text| {
         text.parse()
-            .map_err(|why: String| check.problem("raft_preset", why))
+            .map_err(|error: String| validator.problem("raft_preset", error))
             .ok()
     });
-    if !check.problems.is_empty() {
-        return Err(check.problems);
+    if !validator.problems.is_empty() {
+        return Err(validator.problems);
     }
     Ok(Config {
         cluster,
@@ -111,12 +110,12 @@ pub fn check(mut file: File, environment: Environment<'_>) -> Result<Config, Vec
     })
 }
 
-/// Why a file with a secret in it is open to others, if it is.
+/// Returns a problem if a file that contains a secret is accessible to all users.
 pub fn too_open(path: &Path) -> Option<String> {
     let mode = std::fs::metadata(path).ok()?.permissions().mode();
     (mode & 0o007 != 0).then(|| {
         format!(
-            "{} holds a secret and is open to every user, mode {:04o} (chmod 0600 it)",
+            "{} contains a secret but is accessible to all users, mode {:04o} (run chmod 0600)",
             path.display(),
             mode & 0o7777
         )
@@ -133,18 +132,18 @@ impl Check<'_> {
         self.problems.push(format!("{key}: {text}"));
     }
 
-    fn name<T: FromStr>(&mut self, key: &str, text: &str, stand_in: &str) -> T
+    fn name<T: FromStr>(&mut self, key: &str, text: &str, placeholder: &str) -> T
     where
         T::Err: std::fmt::Display,
     {
         if text.is_empty() {
-            self.problem(key, "missing (a name: lower-case letters, digits, hyphens)");
+            self.problem(key, "missing (expected a name of lower-case letters, digits and hyphens)");
         } else if let Err(error) = text.parse::<T>() {
             self.problem(key, error);
         }
         text.parse().ok().unwrap_or_else(|| {
-            let fixed = stand_in.parse().ok();
-            fixed.expect("the stand-in is a valid name")
+            let fixed = placeholder.parse().ok();
+            fixed.expect("the placeholder is a valid name")
         })
     }
 
@@ -153,7 +152,7 @@ impl Check<'_> {
             "database" => MemberKind::Database,
             "witness" => MemberKind::Witness,
             other => {
-                self.problem(key, format!("`{other}` is no kind (database or witness)"));
+                self.problem(key, format!("unknown kind `{other}` (expected database or witness)"));
                 MemberKind::Database
             }
         }
@@ -161,11 +160,11 @@ impl Check<'_> {
 
     fn directory(&mut self, key: &str, path: &Path) {
         if path.as_os_str().is_empty() {
-            self.problem(key, "missing (an absolute directory)");
+            self.problem(key, "missing (expected the absolute path of a directory)");
         } else if !path.is_absolute() {
             self.problem(
                 key,
-                format!("`{}` is relative (an absolute path)", path.display()),
+                format!("`{}` is relative (use an absolute path)", path.display()),
             );
         } else if path.exists() && !path.is_dir() {
             self.problem(key, format!("{} is not a directory", path.display()));
@@ -176,18 +175,18 @@ impl Check<'_> {
         if !path.is_absolute() {
             self.problem(
                 key,
-                format!("`{}` is relative (an absolute path)", path.display()),
+                format!("`{}` is relative (use an absolute path)", path.display()),
             );
         } else if let Err(error) = std::fs::File::open(path) {
-            self.problem(key, format!("{} cannot be read: {error}", path.display()));
+            self.problem(key, format!("could not read {}: {error}", path.display()));
         }
     }
 
-    /// A file that only its owner, or its group, may read.
+    /// Checks that a file is readable, and accessible only to its owner and group.
     fn private(&mut self, key: &str, path: &Path) {
         self.readable(key, path);
-        if let Some(why) = too_open(path) {
-            self.problem(key, why);
+        if let Some(error) = too_open(path) {
+            self.problem(key, error);
         }
     }
 
@@ -203,17 +202,17 @@ impl Check<'_> {
         })
     }
 
-    fn headers(&mut self, written: &BTreeMap<String, String>) -> HeaderMap {
+    fn headers(&mut self, configured: &BTreeMap<String, String>) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        for (name, value) in written {
+        for (name, value) in configured {
             let key = format!("listen.headers.{name}");
             match (name.parse::<HeaderName>(), HeaderValue::from_str(value)) {
                 (Ok(name), Ok(value)) => drop(headers.insert(name, value)),
                 (Err(_), _) => {
-                    self.problem(&key, "is no name of a header (letters, digits, hyphens)")
+                    self.problem(&key, "invalid header name (use letters, digits and hyphens)")
                 }
                 (Ok(_), Err(_)) => {
-                    self.problem(&key, "is no value of a header (one line of ASCII)")
+                    self.problem(&key, "invalid header value (use one line of ASCII)")
                 }
             }
         }
@@ -221,48 +220,48 @@ impl Check<'_> {
     }
 
     fn address(&mut self, key: &str, text: &str) {
-        if let Err(why) = text.parse::<Address>() {
-            self.problem(key, why);
+        if let Err(error) = text.parse::<Address>() {
+            self.problem(key, error);
         }
     }
 
     fn duration(&mut self, key: &str, text: &str) -> Duration {
-        units::duration(text).unwrap_or_else(|why| {
-            self.problem(key, why);
+        units::duration(text).unwrap_or_else(|error| {
+            self.problem(key, error);
             Duration::ZERO
         })
     }
 
     fn bytes(&mut self, key: &str, text: &str) -> u64 {
-        units::bytes(text).unwrap_or_else(|why| {
-            self.problem(key, why);
+        units::bytes(text).unwrap_or_else(|error| {
+            self.problem(key, error);
             0
         })
     }
 
     fn tags(&mut self, file: &File) -> Tags {
-        let written = &file.tags;
+        let configured = &file.tags;
         let mut custom = BTreeMap::new();
-        for (name, value) in &written.custom {
+        for (name, value) in &configured.custom {
             match scalar(value) {
                 Some(text) => drop(custom.insert(name.clone(), text)),
-                None => self.problem(&format!("tags.custom.{name}"), "not a single value"),
+                None => self.problem(&format!("tags.custom.{name}"), "expected a single value"),
             }
         }
-        if let Some(source) = &written.replicatefrom {
+        if let Some(source) = &configured.replicatefrom {
             match source.parse::<MemberName>() {
-                Err(why) => self.problem("tags.replicatefrom", why),
+                Err(error) => self.problem("tags.replicatefrom", error),
                 Ok(name) if name.as_str() == file.name => {
-                    self.problem("tags.replicatefrom", "is this member (name another one)");
+                    self.problem("tags.replicatefrom", "a member cannot replicate from itself (name another member)");
                 }
                 Ok(_) => drop(custom.insert(cascade::KEY.to_owned(), source.clone())),
             }
         }
-        if written.nostream {
+        if configured.nostream {
             custom.insert(archive_only::KEY.to_owned(), "true".to_owned());
         }
-        if written.nofailover
-            && written
+        if configured.nofailover
+            && configured
                 .failover_priority
                 .is_some_and(|priority| priority > 0)
         {
@@ -271,23 +270,23 @@ impl Check<'_> {
                 "contradicts nofailover = true (keep one)",
             );
         }
-        if written.nosync && written.sync_priority.is_some_and(|priority| priority > 0) {
+        if configured.nosync && configured.sync_priority.is_some_and(|priority| priority > 0) {
             self.problem("tags.sync_priority", "contradicts nosync = true (keep one)");
         }
         Tags {
-            nofailover: written.nofailover,
-            failover_priority: written.failover_priority,
-            noloadbalance: written.noloadbalance,
-            clonefrom: written.clonefrom,
-            nosync: written.nosync,
-            sync_priority: written.sync_priority,
+            nofailover: configured.nofailover,
+            failover_priority: configured.failover_priority,
+            noloadbalance: configured.noloadbalance,
+            clonefrom: configured.clonefrom,
+            nosync: configured.nosync,
+            sync_priority: configured.sync_priority,
             custom,
         }
     }
 }
 
 impl File {
-    /// Whether a secret is written in the file itself.
+    /// Whether the file contains an inline secret.
     pub(super) fn holds_secrets(&self) -> bool {
         let security = &self.security;
         security.cluster_secret.is_some()

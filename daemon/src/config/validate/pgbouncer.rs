@@ -1,4 +1,4 @@
-//! `[pgbouncer]`.
+//! Validates `[pgbouncer]`.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use super::super::{LocalPgbouncer, PgbouncerConfig};
 use super::Check;
 use super::security::SecretSource;
 
-/// Its own name for whoever may do everything.
+/// PgBouncer's conventional admin user.
 const USER: &str = "pgbouncer";
-/// Transactions of a web application end within it. A switchover waits no longer.
+/// Enough for the transactions of a typical web application to finish.
 const PAUSE_LIMIT: Duration = Duration::from_secs(3);
-/// The step of a switchover that it delays may take 30 s.
+/// The switchover step that the pause delays has 30 s in total.
 const LONGEST: Duration = Duration::from_secs(10);
 
 impl Check<'_> {
@@ -23,23 +23,23 @@ impl Check<'_> {
         kind: MemberKind,
     ) -> PgbouncerConfig {
         if kind == MemberKind::Witness {
-            let text = "a witness hands no primary over (leave the table out)";
+            let text = "a witness never performs a switchover (remove this table)";
             self.problem("pgbouncer", text);
         }
         if table.addresses.is_empty() {
-            self.problem("pgbouncer.addresses", "missing (a list of \"host:port\")");
+            self.problem("pgbouncer.addresses", "missing (expected a list of \"host:port\")");
         }
-        for (place, address) in table.addresses.iter().enumerate() {
-            let key = format!("pgbouncer.addresses[{place}]");
+        for (index, address) in table.addresses.iter().enumerate() {
+            let key = format!("pgbouncer.addresses[{index}]");
             self.address(&key, address);
-            if table.addresses[..place].contains(address) {
+            if table.addresses[..index].contains(address) {
                 self.problem(&key, format!("`{address}` is listed twice"));
             }
         }
         let local = self.local_pgbouncer(table);
         let user = table.user.clone().unwrap_or_else(|| USER.to_owned());
         if user.is_empty() {
-            self.problem("pgbouncer.user", "empty (one of PgBouncer's admin_users)");
+            self.problem("pgbouncer.user", "empty (expected one of PgBouncer's admin_users)");
         }
         let password = self.secret(SecretSource {
             key: "pgbouncer.password",
@@ -52,7 +52,7 @@ impl Check<'_> {
             pause_limit = self.duration("pgbouncer.pause_limit", text);
             let shortest = Duration::from_millis(100);
             if !(shortest..=LONGEST).contains(&pause_limit) {
-                let text = format!("not between 100ms and {}s", LONGEST.as_secs());
+                let text = format!("out of range (100ms to {}s)", LONGEST.as_secs());
                 self.problem("pgbouncer.pause_limit", text);
             }
         }
@@ -82,10 +82,11 @@ impl Check<'_> {
             }
         };
         self.address("pgbouncer.local", address);
-        let folder = file.parent().filter(|folder| folder.is_dir());
-        if !file.is_absolute() || file.is_dir() || folder.is_none() {
+        let directory = file.parent().filter(|directory| directory.is_dir());
+        if !file.is_absolute() || file.is_dir() || directory.is_none() {
             let text = format!(
-                "`{}` is no place for a file (an absolute path in a directory that is there)",
+                "`{}` is not a valid file path (expected an absolute path in an existing \
+                 directory)",
                 file.display()
             );
             self.problem("pgbouncer.include_file", text);

@@ -1,4 +1,4 @@
-//! The table `[postgres]`: places, roles, what a new cluster is made with, what clients are let in by.
+//! Validates `[postgres]`: directories, roles, `initdb` options and client authentication.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::super::{AppConfig, PostgresConfig, ReplicationTls, RoleConfig};
 use super::security::SecretSource;
 use super::{Check, scalar};
 
-/// Programs that must be in `bin_dir`.
+/// The binaries that must be in `bin_dir`.
 pub(crate) const PROGRAMS: [&str; 6] = [
     "postgres",
     "initdb",
@@ -22,7 +22,7 @@ pub(crate) const PROGRAMS: [&str; 6] = [
     "psql",
 ];
 
-/// First words of a line of `pg_hba.conf`.
+/// The connection types that can start a line of `pg_hba.conf`.
 const HBA_WORDS: [&str; 6] = [
     "local",
     "host",
@@ -32,15 +32,14 @@ const HBA_WORDS: [&str; 6] = [
     "hostnogssenc",
 ];
 
-/// Encodings that a database can be stored in. Source: PostgreSQL's documentation, "Character Set
-/// Support"; the same in 13 to 18.
+/// The server encodings of PostgreSQL 13 to 18 (see "Character Set Support" in the manual).
 const ENCODINGS: &str = "EUC_CN EUC_JIS_2004 EUC_JP EUC_KR EUC_TW ISO_8859_5 ISO_8859_6 ISO_8859_7 \
     ISO_8859_8 KOI8R KOI8U LATIN1 LATIN2 LATIN3 LATIN4 LATIN5 LATIN6 LATIN7 LATIN8 LATIN9 LATIN10 \
     MULE_INTERNAL SQL_ASCII UTF8 WIN866 WIN874 WIN1250 WIN1251 WIN1252 WIN1253 WIN1254 WIN1255 \
     WIN1256 WIN1257 WIN1258";
 
-/// More of libpq's parameters that say how two members talk, and not who with whom. Source: PostgreSQL's
-/// documentation, "Parameter Key Words", 13 to 18.
+/// The additional libpq parameters allowed between members: those that affect the transport, but
+/// not the host or role (see "Parameter Key Words" in the manual, PostgreSQL 13 to 18).
 const CONNINFO: [&str; 12] = [
     "channel_binding",
     "gssencmode",
@@ -128,20 +127,20 @@ impl Check<'_> {
         let divergent_wal_cap_bytes =
             self.bytes("postgres.divergent_wal_cap", &table.divergent_wal_cap);
         let clone_rate_kb = self.clone_rate(table.clone_rate_limit.as_deref());
-        let mut written = table.parameters.clone();
-        let archiver = self.external_archiver(&mut written);
-        let parameters = self.parameters("postgres.parameters", &written);
+        let mut configured = table.parameters.clone();
+        let archiver = self.external_archiver(&mut configured);
+        let parameters = self.parameters("postgres.parameters", &configured);
         if table.listen.iter().any(|address| address.trim().is_empty()) {
             self.problem(
                 "postgres.listen",
-                "holds an empty address (\"*\" is every address)",
+                "contains an empty address (use \"*\" for all addresses)",
             );
         }
         if !ENCODINGS
             .split_whitespace()
             .any(|known| known == table.encoding)
         {
-            let text = format!("`{}` is no server encoding ({ENCODINGS})", table.encoding);
+            let text = format!("`{}` is not a server encoding ({ENCODINGS})", table.encoding);
             self.problem("postgres.encoding", text);
         }
         let socket_dir = table
@@ -192,7 +191,7 @@ impl Check<'_> {
                 .collect();
             if !missing.is_empty() {
                 let text = format!(
-                    "{} has no {} ({})",
+                    "{} does not contain {} ({})",
                     table.bin_dir.display(),
                     missing.join(", "),
                     installed_hint()
@@ -201,16 +200,16 @@ impl Check<'_> {
             }
         }
         self.directory("postgres.data_dir", &table.data_dir);
-        let outside = "never inside the data directory: a clone or rewind would carry it away";
+        let reason = "a clone or rewind replaces the contents of that directory";
         if !table.data_dir.as_os_str().is_empty() && state_dir.starts_with(&table.data_dir) {
-            self.problem("state_dir", format!("inside postgres.data_dir ({outside})"));
+            self.problem("state_dir", format!("must not be inside postgres.data_dir ({reason})"));
         }
         if let Some(wal_dir) = &table.wal_dir {
             self.directory("postgres.wal_dir", wal_dir);
             if wal_dir.starts_with(&table.data_dir) {
                 self.problem(
                     "postgres.wal_dir",
-                    format!("inside postgres.data_dir ({outside})"),
+                    format!("must not be inside postgres.data_dir ({reason})"),
                 );
             }
         }
@@ -243,7 +242,7 @@ impl Check<'_> {
         };
         match User::from_name(&wanted) {
             Ok(Some(user)) if user.uid.is_root() => {
-                self.problem("postgres.os_user", "PostgreSQL refuses root (name another user)");
+                self.problem("postgres.os_user", "PostgreSQL cannot run as root (name another user)");
             }
             Ok(Some(user)) if !me.is_root() && user.uid != me => self.problem(
                 "postgres.os_user",
@@ -254,7 +253,7 @@ impl Check<'_> {
             Ok(Some(_)) => {}
             Ok(None) | Err(_) => self.problem(
                 "postgres.os_user",
-                format!("there is no user `{wanted}` on this host (create it or name another)"),
+                format!("user `{wanted}` does not exist on this host (create it or name another)"),
             ),
         }
         wanted
@@ -280,7 +279,7 @@ impl Check<'_> {
             if table.app_database.is_some() || table.app_user.is_some() {
                 self.problem(
                     "postgres.app_database",
-                    "app_database and app_user go together",
+                    "app_database and app_user must be set together",
                 );
             }
             return None;
@@ -309,33 +308,34 @@ impl Check<'_> {
         if let Some(user) = &table.app_user {
             named.push(("postgres.app_user", user));
         }
-        for (place, (key, name)) in named.iter().enumerate() {
+        for (index, (key, name)) in named.iter().enumerate() {
             if name.is_empty() || name.len() > 63 || name.starts_with("pg_") {
                 self.problem(
                     key,
-                    format!("`{name}` is no role name (1 to 63 bytes, not pg_…)"),
+                    format!("`{name}` is not a valid role name (1 to 63 bytes, not starting with pg_)"),
                 );
             }
-            if let Some((other, _)) = named[..place].iter().find(|(_, earlier)| earlier == name) {
+            if let Some((other, _)) = named[..index].iter().find(|(_, earlier)| earlier == name) {
                 self.problem(
                     key,
-                    format!("the same role as {other} (each needs its own)"),
+                    format!("same role as {other} (the roles must be distinct)"),
                 );
             }
         }
     }
 
     fn hba(&mut self, lines: &[String]) {
-        for (place, line) in lines.iter().enumerate() {
-            let key = format!("postgres.hba[{place}]");
+        for (index, line) in lines.iter().enumerate() {
+            let key = format!("postgres.hba[{index}]");
             let first = line.split_whitespace().next().unwrap_or_default();
             if line.contains('\n') {
-                self.problem(&key, "holds a line break (one entry a line)");
+                self.problem(&key, "contains a line break (use one entry per line)");
             } else if !first.starts_with('#') && !HBA_WORDS.contains(&first) {
                 self.problem(
                     &key,
                     format!(
-                        "`{line}` is no line of pg_hba.conf (host all all 10.0.0.0/8 scram-sha-256)"
+                        "`{line}` is not a valid pg_hba.conf line (example: host all all \
+                         10.0.0.0/8 scram-sha-256)"
                     ),
                 );
             }
@@ -350,7 +350,8 @@ impl Check<'_> {
         if bytes != 0 && !is_valid {
             self.problem(
                 "postgres.wal_segment_size",
-                format!("`{text}` is no segment size (a power of two from 1MB to 1024MB)"),
+                format!("`{text}` is not a valid segment size (expected a power of two from 1MB to \
+                 1024MB)"),
             );
         }
         megabytes
@@ -360,7 +361,7 @@ impl Check<'_> {
         if let Some(mode) = &table.sslmode
             && !SSL_MODES.contains(&mode.as_str())
         {
-            let text = format!("`{mode}` is no sslmode ({})", SSL_MODES.join(", "));
+            let text = format!("unknown sslmode `{mode}` (expected one of {})", SSL_MODES.join(", "));
             self.problem("postgres.sslmode", text);
         }
         let files = [
@@ -374,7 +375,7 @@ impl Check<'_> {
             }
         }
         if table.ssl_cert.is_some() != table.ssl_key.is_some() {
-            self.problem("postgres.ssl_cert", "ssl_cert and ssl_key go together");
+            self.problem("postgres.ssl_cert", "ssl_cert and ssl_key must be set together");
         }
         if table
             .sslmode
@@ -382,11 +383,11 @@ impl Check<'_> {
             .is_some_and(|m| m.starts_with("verify"))
             && table.ssl_ca.is_none()
         {
-            self.problem("postgres.ssl_ca", "missing (sslmode verify-… needs it)");
+            self.problem("postgres.ssl_ca", "missing (required by sslmode verify-ca and verify-full)");
         }
         for name in table.conninfo.keys() {
             if !CONNINFO.contains(&name.as_str()) {
-                let text = format!("cannot be given here (known: {})", CONNINFO.join(", "));
+                let text = format!("not allowed (allowed: {})", CONNINFO.join(", "));
                 self.problem(&format!("postgres.conninfo.{name}"), text);
             }
         }
@@ -402,28 +403,29 @@ impl Check<'_> {
     pub(super) fn parameters(
         &mut self,
         table: &str,
-        written: &BTreeMap<String, toml::Value>,
+        configured: &BTreeMap<String, toml::Value>,
     ) -> BTreeMap<String, String> {
-        let mut found = BTreeMap::new();
-        for (name, value) in written {
+        let mut validated = BTreeMap::new();
+        for (name, value) in configured {
             let key = format!("{table}.{name}");
             let name = name.to_ascii_lowercase();
             match scalar(value) {
                 Some(text) => {
-                    // A member's own file may include other files. Cluster settings are checked again.
-                    if let Some(why) = parameters::stored_problem(&name, &text) {
-                        self.problem(&key, why);
+                    // Include directives are allowed in a member's own file. Cluster settings get a
+                    // stricter check later.
+                    if let Some(problem) = parameters::stored_problem(&name, &text) {
+                        self.problem(&key, problem);
                     }
-                    found.insert(name, text);
+                    validated.insert(name, text);
                 }
-                None => self.problem(&key, "not a single value (a text, a number or true/false)"),
+                None => self.problem(&key, "expected a single value (a string, number or boolean)"),
             }
         }
-        found
+        validated
     }
 }
 
-/// Where PostgreSQL's programs usually are, as found on this host.
+/// Returns a hint that lists the PostgreSQL installations found on this host.
 fn installed_hint() -> String {
     let mut found: Vec<String> = Vec::new();
     for root in ["/usr/lib/postgresql", "/usr"] {
@@ -441,8 +443,8 @@ fn installed_hint() -> String {
     }
     found.sort();
     if found.is_empty() {
-        "install PostgreSQL and name the directory of its programs".to_owned()
+        "install PostgreSQL and set the directory of its binaries".to_owned()
     } else {
-        format!("here: {}", found.join(", "))
+        format!("found on this host: {}", found.join(", "))
     }
 }

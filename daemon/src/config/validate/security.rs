@@ -1,4 +1,4 @@
-//! Secrets, wherever they come from, and the certificates of the listeners.
+//! Resolves secrets and validates `[security]`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -10,22 +10,24 @@ use super::super::{Secret, Security};
 use super::Check;
 use crate::tls::{HttpClientAuth, Tls, TlsFiles};
 
-/// Shortest cluster secret and admin token. Source: 16 random bytes in base64 are 24 characters.
+/// Minimum length of the cluster secret and the admin token. 16 random bytes are 24 characters in
+/// base64.
 const SECRET_LEAST: usize = 16;
 
-/// Where to look for a secret.
+/// The places from which a secret can come.
 pub(super) struct SecretSource<'a> {
-    /// Key of the value itself; `_file` is appended for the key of the file.
+    /// The key of the inline value; the key of the file has `_file` appended.
     pub(super) key: &'a str,
-    /// Variable of the environment; it wins.
+    /// The environment variable, which takes precedence.
     pub(super) variable: &'a str,
-    /// The value in the config file; the answer is put there, so that the dump shows that it is set.
+    /// The inline value. Unless a file is configured, the resolved secret is stored here so that
+    /// `--dump-config` shows it as set.
     pub(super) inline: &'a mut Option<Secret>,
-    /// The file named in the config file.
+    /// The file named in the configuration.
     pub(super) file: &'a Option<PathBuf>,
 }
 
-/// Editors put it before a text; what is read there is a secret as it was typed.
+/// Some editors prepend this to a file; it is not part of the secret.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 impl Check<'_> {
@@ -38,7 +40,7 @@ impl Check<'_> {
         } = source;
         let file_key = format!("{key}_file");
         if inline.is_some() && file.is_some() {
-            self.problem(key, format!("given twice, also as {file_key} (keep one)"));
+            self.problem(key, format!("also set as {file_key} (keep one)"));
         }
         let text = if let Some(text) = (self.environment)(variable) {
             Some(text)
@@ -53,7 +55,7 @@ impl Check<'_> {
             inline.as_ref().map(|secret| secret.expose().to_owned())
         };
         if text.as_ref().is_some_and(String::is_empty) {
-            self.problem(key, "empty (leave it out, or give a secret)");
+            self.problem(key, "empty (remove the key or set a value)");
         }
         let secret = text.map(Secret::new);
         if file.is_none() {
@@ -68,7 +70,7 @@ impl Check<'_> {
         {
             self.problem(
                 key,
-                format!("shorter than {SECRET_LEAST} characters (use a random one)"),
+                format!("too short (use a random value of at least {SECRET_LEAST} characters)"),
             );
         }
     }
@@ -83,7 +85,8 @@ impl Check<'_> {
         if cluster_secret.is_none() && table.cluster_secret_file.is_none() {
             self.problem(
                 "security.cluster_secret",
-                "missing (the same random text for every member: set cluster_secret_file)",
+                "missing (set cluster_secret_file to a file with the same random value on \
+                 every member)",
             );
         }
         self.long_enough("security.cluster_secret", cluster_secret.as_ref());
@@ -102,15 +105,15 @@ impl Check<'_> {
         }
     }
 
-    /// No host names: whoever answers for a name would say who may write.
-    fn networks(&mut self, written: &[String]) -> Vec<IpNet> {
+    /// Host names are not accepted, because whoever controls DNS would then control write access.
+    fn networks(&mut self, entries: &[String]) -> Vec<IpNet> {
         let mut networks = Vec::new();
-        for text in written {
-            let one = text.parse::<IpAddr>().map(IpNet::from);
-            match one.or_else(|_| text.parse::<IpNet>()) {
+        for text in entries {
+            let single_host = text.parse::<IpAddr>().map(IpNet::from);
+            match single_host.or_else(|_| text.parse::<IpNet>()) {
                 Ok(network) => networks.push(network),
                 Err(_) => {
-                    let text = format!("`{text}` is neither an address nor a network (10.0.0.0/8)");
+                    let text = format!("`{text}` is not an IP address or network (example: 10.0.0.0/8)");
                     self.problem("security.write_allowlist", text);
                 }
             }
@@ -130,20 +133,20 @@ impl Check<'_> {
             "writes" => HttpClientAuth::Writes,
             "all" => HttpClientAuth::All,
             other => {
-                let text = format!("`{other}` is none of none, writes, all");
+                let text = format!("invalid value `{other}` (expected none, writes or all)");
                 self.problem("security.http_client_auth", text);
                 HttpClientAuth::None
             }
         };
         let given = [&table.tls_cert, &table.tls_key, &table.tls_ca];
         if given.iter().all(|path| path.is_none()) {
-            let asked = [
+            let client_auth_keys = [
                 ("client_auth", table.client_auth),
                 ("http_client_auth", http_client_auth != HttpClientAuth::None),
             ];
-            for (key, _) in asked.into_iter().filter(|(_, is_asked)| *is_asked) {
+            for (key, _) in client_auth_keys.into_iter().filter(|(_, is_enabled)| *is_enabled) {
                 let key = format!("security.{key}");
-                self.problem(&key, "needs tls_cert, tls_key and tls_ca");
+                self.problem(&key, "requires tls_cert, tls_key and tls_ca");
             }
             return None;
         }
@@ -151,7 +154,7 @@ impl Check<'_> {
         for (key, path) in ["tls_cert", "tls_key", "tls_ca"].iter().zip(given) {
             let key = format!("security.{key}");
             match path {
-                None => self.problem(&key, "missing (tls_cert, tls_key and tls_ca go together)"),
+                None => self.problem(&key, "missing (tls_cert, tls_key and tls_ca must be set together)"),
                 Some(path) if key.ends_with("_key") => self.private(&key, path),
                 Some(path) => self.readable(&key, path),
             }
@@ -167,7 +170,7 @@ impl Check<'_> {
         if self.problems.len() > before {
             return None;
         }
-        // Now, as the key may be root's.
+        // Load now, because the key may be readable only by root.
         match Tls::load(&files) {
             Ok(tls) => Some(tls),
             Err(error) => {

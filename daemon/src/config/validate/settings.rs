@@ -1,4 +1,4 @@
-//! Table `[settings]`: what a new cluster begins with.
+//! Validates `[settings]`, the initial settings of a new cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,24 +19,24 @@ impl Check<'_> {
         preset: &str,
         members: &[ListedMember],
     ) -> Settings {
-        let preset = preset.parse().unwrap_or_else(|why: String| {
-            self.problem("preset", why);
+        let preset = preset.parse().unwrap_or_else(|error: String| {
+            self.problem("preset", error);
             Preset::Lan
         });
-        let mode = table.mode.parse().unwrap_or_else(|why: String| {
-            self.problem("settings.mode", why);
+        let mode = table.mode.parse().unwrap_or_else(|error: String| {
+            self.problem("settings.mode", error);
             Mode::default()
         });
-        let backup_schedule = table.backup_schedule.parse().unwrap_or_else(|why: String| {
-            self.problem("settings.backup_schedule", why);
+        let backup_schedule = table.backup_schedule.parse().unwrap_or_else(|error: String| {
+            self.problem("settings.backup_schedule", error);
             Recurrence::Off
         });
         let remote = Some(table.standby_cluster.trim()).filter(|text| !text.is_empty());
         let standby_cluster = remote.and_then(|text| match text.parse() {
             Ok(remote) => Some(remote),
-            Err(why) => {
-                let why: String = why;
-                self.problem("settings.standby_cluster", why);
+            Err(error) => {
+                let error: String = error;
+                self.problem("settings.standby_cluster", error);
                 None
             }
         });
@@ -72,25 +72,25 @@ impl Check<'_> {
             .iter()
             .map(|member| (member.name.clone(), member.kind))
             .collect();
-        let found = settings
+        let problems = settings
             .problems_among(&kinds)
             .into_iter()
             .chain(settings.input_problems());
         self.problems
-            .extend(found.map(|text| format!("settings.{text}")));
+            .extend(problems.map(|text| format!("settings.{text}")));
         settings
     }
 
-    fn zones(&mut self, written: &BTreeMap<String, toml::Value>) -> BTreeMap<MemberName, String> {
+    fn zones(&mut self, configured: &BTreeMap<String, toml::Value>) -> BTreeMap<MemberName, String> {
         let mut zones = BTreeMap::new();
-        for (name, value) in written {
+        for (name, value) in configured {
             let key = format!("settings.zones.{name}");
             match (name.parse(), value) {
                 (Ok(member), toml::Value::String(zone)) => {
                     drop(zones.insert(member, zone.clone()));
                 }
-                (Err(why), _) => self.problem(&key, format!("{why}")),
-                (Ok(_), _) => self.problem(&key, "not a text (any name of a place)"),
+                (Err(error), _) => self.problem(&key, format!("{error}")),
+                (Ok(_), _) => self.problem(&key, "expected a string (the zone name)"),
             }
         }
         zones

@@ -1,10 +1,9 @@
-//! `[[webhooks]]`.
+//! Validates `[[webhooks]]`.
 
 use super::super::file::WebhookTable;
-use super::super::{WebhookConfig, WebhookFormat};
+use super::super::{Severity, WebhookConfig, WebhookFormat};
 use super::Check;
 use super::security::SecretSource;
-use crate::webhooks::payload::Severity;
 
 const PAGERDUTY: &str = "https://events.pagerduty.com/v2/enqueue";
 const OPSGENIE: &str = "https://api.opsgenie.com/v2/alerts";
@@ -12,59 +11,59 @@ const OPSGENIE: &str = "https://api.opsgenie.com/v2/alerts";
 impl Check<'_> {
     pub(super) fn webhooks(&mut self, tables: &mut [WebhookTable]) -> Vec<WebhookConfig> {
         let names: Vec<String> = tables.iter().map(|table| table.name.clone()).collect();
-        let each = tables.iter_mut().enumerate();
-        each.map(|(place, table)| {
-            if names[..place].contains(&table.name) {
-                let text = format!("`{}` is the name of another one too", table.name);
-                self.problem(&format!("webhooks[{place}].name"), text);
+        let entries = tables.iter_mut().enumerate();
+        entries.map(|(index, table)| {
+            if names[..index].contains(&table.name) {
+                let text = format!("`{}` is already the name of another webhook", table.name);
+                self.problem(&format!("webhooks[{index}].name"), text);
             }
-            self.webhook(place, table)
+            self.webhook(index, table)
         })
         .collect()
     }
 
-    fn webhook(&mut self, place: usize, table: &mut WebhookTable) -> WebhookConfig {
-        let of = |field: &str| format!("webhooks[{place}].{field}");
+    fn webhook(&mut self, index: usize, table: &mut WebhookTable) -> WebhookConfig {
+        let key_of = |field: &str| format!("webhooks[{index}].{field}");
         if table.name.is_empty() {
-            self.problem(&of("name"), "missing (what it is called in the log)");
+            self.problem(&key_of("name"), "missing (the name used in the log)");
         }
-        let (format, usual) = match table.format.as_str() {
+        let (format, default_url) = match table.format.as_str() {
             "json" | "" => (WebhookFormat::Json, None),
             "pagerduty" => (WebhookFormat::Pagerduty, Some(PAGERDUTY)),
             "opsgenie" => (WebhookFormat::Opsgenie, Some(OPSGENIE)),
             other => {
-                let text = format!("`{other}` is none of json, pagerduty, opsgenie");
-                self.problem(&of("format"), text);
+                let text = format!("unknown format `{other}` (expected json, pagerduty or opsgenie)");
+                self.problem(&key_of("format"), text);
                 (WebhookFormat::Json, None)
             }
         };
-        let url = table.url.clone().or(usual.map(str::to_owned));
+        let url = table.url.clone().or(default_url.map(str::to_owned));
         let url = url.unwrap_or_default();
         match reqwest::Url::parse(&url) {
-            Ok(found) if ["http", "https"].contains(&found.scheme()) && found.has_host() => {}
+            Ok(parsed) if ["http", "https"].contains(&parsed.scheme()) && parsed.has_host() => {}
             Ok(_) | Err(_) => {
-                let text = format!("`{url}` is no address (https://host/path)");
-                self.problem(&of("url"), text);
+                let text = format!("`{url}` is not a valid URL (example: https://host/path)");
+                self.problem(&key_of("url"), text);
             }
         }
-        let variable = format!("CLUSTERD_WEBHOOK_{place}_KEY");
+        let variable = format!("CLUSTERD_WEBHOOK_{index}_KEY");
         let key = self.secret(SecretSource {
-            key: &of("key"),
+            key: &key_of("key"),
             variable: &variable,
             inline: &mut table.key,
             file: &table.key_file,
         });
-        if key.is_none() && table.key_file.is_none() && usual.is_some() {
-            let text = format!("missing (the service's key, here, in key_file or in {variable})");
-            self.problem(&of("key"), text);
+        if key.is_none() && table.key_file.is_none() && default_url.is_some() {
+            let text = format!("missing (set the service's API key here, in key_file or in {variable})");
+            self.problem(&key_of("key"), text);
         }
-        let least = match table.least.as_deref() {
+        let min_severity = match table.least.as_deref() {
             None | Some("warning") => Severity::Warning,
             Some("info") => Severity::Info,
             Some("critical") => Severity::Critical,
             Some(other) => {
-                let text = format!("`{other}` is none of info, warning, critical");
-                self.problem(&of("least"), text);
+                let text = format!("unknown severity `{other}` (expected info, warning or critical)");
+                self.problem(&key_of("least"), text);
                 Severity::Warning
             }
         };
@@ -73,7 +72,7 @@ impl Check<'_> {
             format,
             url,
             key,
-            least,
+            least: min_severity,
         }
     }
 }

@@ -1,0 +1,27 @@
+//! The interface for operations that affect only this member.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+/// Operations that affect only the member that receives the request.
+#[async_trait]
+pub trait LocalControl: Send + Sync {
+    /// Switches over if this member is the primary, then stops PostgreSQL. Returns a message for
+    /// the operator.
+    async fn leave(&self, by: &str, limit: Duration) -> Result<String, String>;
+    /// Changes the log filter. Fails if the filter is invalid.
+    fn set_log_level(&self, level: &str) -> Result<(), String>;
+    /// Collects diagnostics, adds the files in `also`, and redacts this member's secrets from all
+    /// of them.
+    async fn collect(&self, also: Vec<(String, String)>) -> Collected;
+}
+
+/// Diagnostics collected from one member.
+#[derive(Clone, Debug, Default)]
+pub struct Collected {
+    /// The name and contents of each file.
+    pub files: Vec<(String, String)>,
+    /// An error message for each item that could not be collected.
+    pub problems: Vec<String>,
+}
