@@ -1,7 +1,8 @@
-//! Lines of `pg_hba.conf` and `pg_ident.conf` from the settings, read by the running server before they count.
+//! Validates the `pg_hba.conf` and `pg_ident.conf` lines from the cluster settings on the running
+//! server before they are loaded.
 //!
-//! The surprise: PostgreSQL goes on with its old rules when it cannot read new ones, and says so in its log
-//! only. So a list with a bad line is not used at all: the one that was last good is.
+//! When PostgreSQL cannot parse new rules it keeps the old ones and only logs the error. A list
+//! with an invalid line is therefore rejected as a whole, and the last valid list stays in use.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +14,16 @@ use super::config_files::HBA;
 use super::options::{ConfigInputs, Gate};
 use super::{Error, Postgres, durable_file, lock, sql};
 
-/// Where it is kept, in the state directory.
+/// Stores [`AccessValidation`] in the state directory.
 const FILE: &str = "access-trials.json";
 
-/// Lines in their order, each with its key in the settings.
+/// Access rules in file order, as pairs of settings key and line.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AccessLines {
-    /// Of `pg_hba.conf`.
+    /// Lines for `pg_hba.conf`.
     pub hba: Vec<(String, String)>,
-    /// Of `pg_ident.conf`.
+    /// Lines for `pg_ident.conf`.
     pub ident: Vec<(String, String)>,
 }
 
@@ -32,7 +33,7 @@ impl AccessLines {
     }
 }
 
-/// Which lines this server has read well, and which not.
+/// The last rules that this server accepted, and the last that it rejected.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Access {
@@ -41,7 +42,7 @@ pub(super) struct Access {
 }
 
 impl Postgres {
-    /// What a server gets that is to have these.
+    /// The rules to write for `inputs`: the last accepted ones if those of `inputs` were rejected.
     pub(super) fn access_lines(&self, inputs: &ConfigInputs) -> AccessLines {
         let access = lock(&self.inner.access);
         match &access.refused {
@@ -52,47 +53,47 @@ impl Postgres {
         }
     }
 
-    /// Lines of the present inputs that the server cannot read; they are not in force.
+    /// Why the configured rules are not in effect, if the server rejected them.
     pub(super) fn access_refusal(&self) -> Option<Refusal> {
-        let present = self.inputs().access;
+        let current = self.inputs().access;
         let access = lock(&self.inner.access);
         let refused = access.refused.as_ref();
         refused
-            .filter(|(lines, _)| *lines == present)
+            .filter(|(lines, _)| *lines == current)
             .map(|(_, refusal)| refusal.clone())
     }
 
-    /// What the running server would not take of these lines, each with its key; nothing where it lets no
-    /// clients in now, for then it cannot be asked.
+    /// Validates `lines` on the running server, and returns each problem with its settings key.
+    /// Returns none while the server is closed to clients, because the lines cannot be tested then.
     ///
     /// # Errors
-    /// It does not answer, or its file cannot be written.
+    /// The server does not respond, or `pg_hba.conf` cannot be written.
     pub async fn access_problems(&self, lines: &AccessLines) -> Result<Vec<String>, Error> {
-        // The file lies there with these lines for a moment; nobody else may have it read then.
-        let _turn = self.inner.change.lock().await;
-        let present = self.inputs();
-        let is_known = lock(&self.inner.access).accepted.as_ref() == Some(lines);
-        if present.gate == Gate::Closed || is_known {
+        // The untested lines are briefly on disk; the lock prevents a reload meanwhile.
+        let _lock = self.inner.change.lock().await;
+        let current = self.inputs();
+        let is_accepted = lock(&self.inner.access).accepted.as_ref() == Some(lines);
+        if current.gate == Gate::Closed || is_accepted {
             return Ok(Vec::new());
         }
         let tried = ConfigInputs {
             access: lines.clone(),
-            ..present.clone()
+            ..current.clone()
         };
         let text = self.hba_with(&tried, lines);
         self.put_hba(text.clone()).await?;
         let found = self.complaints(&text, lines).await;
-        self.put_hba(self.hba(&present)).await?;
-        let of_settings = found?
+        self.put_hba(self.hba(&current)).await?;
+        let from_settings = found?
             .into_iter()
-            .filter_map(|(key, why)| Some((key?, why)));
-        Ok(of_settings
-            .map(|(key, why)| format!("{key}: {why}"))
+            .filter_map(|(key, message)| Some((key?, message)));
+        Ok(from_settings
+            .map(|(key, message)| format!("{key}: {message}"))
             .collect())
     }
 
-    /// The files are written and not read yet: lines that the server cannot read are replaced by the last good
-    /// ones.
+    /// Replaces rules that the server cannot parse with the last valid ones. Call this between
+    /// writing the files and reloading them.
     pub(super) async fn replace_bad_lines(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         let is_settled = {
             let access = lock(&self.inner.access);
@@ -106,25 +107,26 @@ impl Postgres {
             return Ok(());
         }
         let found = self.complaints(&self.hba(inputs), &inputs.access).await?;
-        let mut bad = Vec::new();
-        for (key, why) in found {
+        let mut invalid = Vec::new();
+        for (key, message) in found {
             match key {
-                Some(key) => bad.push((key, why)),
+                Some(key) => invalid.push((key, message)),
                 None => tracing::error!(
-                    why,
-                    "postgres.hba of the config file: nobody new is let in until it is good"
+                    message,
+                    "invalid postgres.hba line in the config file; new client connections \
+                     are rejected until it is fixed"
                 ),
             }
         }
         let mut access = lock(&self.inner.access).clone();
-        if bad.is_empty() {
+        if invalid.is_empty() {
             access.accepted = Some(inputs.access.clone());
             access.refused = None;
             self.keep_access(access);
             return Ok(());
         }
-        let refusal = refusal(&inputs.access, access.accepted.as_ref(), &bad);
-        tracing::warn!(%refusal, "lines of access were not taken; the last good ones stay");
+        let refusal = refusal(&inputs.access, access.accepted.as_ref(), &invalid);
+        tracing::warn!(%refusal, "rejected invalid access rules; keeping the last valid ones");
         access.refused = Some((inputs.access.clone(), refusal));
         self.keep_access(access);
         let (postgres, inputs) = (self.clone(), inputs.clone());
@@ -137,8 +139,8 @@ impl Postgres {
         beside(write).await
     }
 
-    /// What the running server says of the file that lies there, which has this text: with the line's key where
-    /// it is of the settings.
+    /// The server's errors for the `pg_hba.conf` on disk, whose content is `text`, and for the
+    /// ident patterns. An error has a settings key if its line comes from the settings.
     async fn complaints(
         &self,
         text: &str,
@@ -148,13 +150,13 @@ impl Postgres {
         let limit = self.limits().statement;
         let mut found = Vec::new();
         for row in session.query(limit, sql::HBA_PROBLEMS, &[]).await? {
-            let (number, why): (i32, String) = (row.get("line_number"), row.get("error"));
-            let place = usize::try_from(number).unwrap_or(0).saturating_sub(1);
-            let line = text.lines().nth(place).unwrap_or_default();
-            let key = lines.hba.iter().find(|(_, its)| its == line);
+            let (number, message): (i32, String) = (row.get("line_number"), row.get("error"));
+            let index = usize::try_from(number).unwrap_or(0).saturating_sub(1);
+            let line = text.lines().nth(index).unwrap_or_default();
+            let key = lines.hba.iter().find(|(_, candidate)| candidate == line);
             found.push(match key {
-                Some((key, _)) => (Some(key.clone()), why),
-                None => (None, format!("`{line}`: {why}")),
+                Some((key, _)) => (Some(key.clone()), message),
+                None => (None, format!("`{line}`: {message}")),
             });
         }
         for (key, line) in &lines.ident {
@@ -170,14 +172,14 @@ impl Postgres {
         Ok(found)
     }
 
-    /// What an earlier daemon kept.
+    /// Loads the state saved by an earlier daemon process.
     pub(super) fn read_access(&self) -> Access {
         let read = durable_file::read(&self.state_path(FILE)).ok().flatten();
         read.and_then(|text| serde_json::from_str(&text).ok())
             .unwrap_or_default()
     }
 
-    /// The file is not waited for: what a crash takes away is asked again.
+    /// Does not wait for the write: a result lost in a crash is validated again.
     fn keep_access(&self, access: Access) {
         let json = serde_json::to_vec(&access).unwrap_or_default();
         *lock(&self.inner.access) = access;
@@ -188,22 +190,22 @@ impl Postgres {
     }
 }
 
-/// A disk that hangs must not take a thread of the runtime with it.
+/// Writes on a blocking thread, so that a hung disk cannot stall the async runtime.
 pub(super) async fn beside(
     write: impl FnOnce() -> Result<(), Error> + Send + 'static,
 ) -> Result<(), Error> {
     let written = tokio::task::spawn_blocking(write).await;
     written.map_err(|_| Error::Probe {
         what: "configuration",
-        why: "writing it was given up".to_owned(),
+        why: "the task that writes the files was aborted".to_owned(),
     })?
 }
 
-/// For the leader, who takes them back: only the bad lines, each with what stood there before.
+/// Lists the invalid lines with their previous values, so that the leader can revert them.
 fn refusal(
     wanted: &AccessLines,
     before: Option<&AccessLines>,
-    bad: &[(String, String)],
+    invalid: &[(String, String)],
 ) -> Refusal {
     let lines: BTreeMap<&String, &String> = wanted.all().map(|(key, line)| (key, line)).collect();
     let known: BTreeMap<&String, &String> = before
@@ -211,14 +213,14 @@ fn refusal(
         .flat_map(AccessLines::all)
         .map(|(key, line)| (key, line))
         .collect();
-    let parameters = bad.iter().map(|(key, _)| RefusedParameter {
+    let parameters = invalid.iter().map(|(key, _)| RefusedParameter {
         name: key.clone(),
         wanted: lines.get(key).map(|line| (*line).clone()),
         kept: known.get(key).map(|line| (*line).clone()),
     });
-    let why: Vec<&str> = bad.iter().map(|(_, why)| why.as_str()).collect();
+    let message: Vec<&str> = invalid.iter().map(|(_, message)| message.as_str()).collect();
     Refusal {
         parameters: parameters.collect(),
-        why: why.join("; "),
+        why: message.join("; "),
     }
 }

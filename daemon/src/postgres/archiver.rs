@@ -10,7 +10,7 @@ impl Postgres {
     /// The WAL file for which `archive_command` failed, unless a later call succeeded.
     ///
     /// # Errors
-    /// The server did not answer.
+    /// The server does not respond.
     pub async fn failing_archive_file(&self) -> Result<Option<String>, Error> {
         let session = self.session().await?;
         let rows = session

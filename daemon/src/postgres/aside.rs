@@ -1,8 +1,8 @@
-//! The data directory moved aside as it is, another one taken in its place, and back: for a restore of the whole
-//! cluster.
+//! Swaps directories for an in-place restore of the cluster, and swaps them back to undo it.
 //!
-//! Nothing is copied over anything. Each step can be done again after it was cut off anywhere, as long as the caller
-//! keeps durably which of them has ended: where PGDATA is a mount point, its files move one by one.
+//! Nothing is overwritten. If PGDATA is a mount point, its entries are moved one by one. Every step
+//! can be repeated after an interruption, provided that the caller durably records which steps have
+//! finished.
 
 use std::fs;
 use std::io;
@@ -19,23 +19,23 @@ use super::mounts::is_mount_point;
 use super::swap::{is_nothing, move_contents, remove_tree};
 use super::{Error, Postgres, durable_file, tablespaces};
 
-/// What PostgreSQL's ALTER SYSTEM has written: it belongs to the member, not to the moment that is restored.
+/// Written by `ALTER SYSTEM`. Its settings belong to the member, so a restore preserves them.
 pub(super) const AUTO_CONF: &str = "postgresql.auto.conf";
 
-/// What a member had before a restore, until that is confirmed.
+/// Name suffix of the pre-restore directories, which are kept until the restore is confirmed.
 pub(super) const ASIDE: &str = "aside";
 
-/// Notes of whoever made a restored copy.
+/// Files that the restore tool leaves in a restored data directory.
 pub(super) const NOTES: &[&str] = &[READY, "restore.log", "backup_manifest"];
 
-/// Where things lie beside a directory in use, or inside one that cannot be renamed.
+/// A location next to a directory in use, or inside it if the directory cannot be renamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shelf {
-    /// What is kept.
+    /// The pre-restore contents.
     Aside,
-    /// What was restored.
+    /// The restored copy, before it is activated.
     Restored,
-    /// What is being removed.
+    /// Contents that are being deleted.
     Doomed,
 }
 
@@ -49,18 +49,18 @@ impl Shelf {
     }
 
     fn of(self, current: &Path) -> PathBuf {
-        let word = self.word();
+        let suffix = self.word();
         if is_mount_point(current) {
-            return within(current, word);
+            return within(current, suffix);
         }
         let mut name = current.as_os_str().to_owned();
-        name.push(format!(".{word}"));
+        name.push(format!(".{suffix}"));
         PathBuf::from(name)
     }
 }
 
 impl Postgres {
-    /// Where a copy is made that `take_restored` takes.
+    /// Where to restore the copy that [`Postgres::activate_restored`] activates.
     pub fn restored_place(&self) -> PathBuf {
         Shelf::Restored.of(&self.options().data_dir)
     }
@@ -70,36 +70,36 @@ impl Postgres {
         Shelf::Aside.of(&self.options().data_dir)
     }
 
-    /// What `clusterd-backup rebuild` is told for that copy.
+    /// The arguments of `clusterd-backup rebuild` for the restored copy.
     pub fn restored_arguments(&self) -> Vec<String> {
         self.rebuild_arguments(Shelf::Restored.word())
     }
 
-    /// Whether something that was moved aside lies within the directories in use, where pg_rewind would remove it.
+    /// Whether pre-restore data lies inside a directory in use, where pg_rewind would delete it.
     pub(super) fn keeps_inside(&self) -> bool {
         let options = self.options();
         let own = options.wal_dir.iter().chain([&options.data_dir]).cloned();
         let mut all = own.chain(tablespaces::linked(&options.data_dir));
-        all.any(|place| within(&place, ASIDE).exists())
+        all.any(|directory| within(&directory, ASIDE).exists())
     }
 
-    /// Removes a restored copy that nobody wants.
+    /// Deletes a restored copy that is no longer needed.
     ///
     /// # Errors
-    /// The files.
+    /// A file operation failed.
     pub fn drop_restored(&self) -> Result<(), Error> {
         let restored = self.restored_place();
         tablespaces::remove_all(&restored, Shelf::Restored)?;
         remove_tree(&restored)
     }
 
-    /// Moves the stopped server's directories aside; whether something was unfinished in them, which stays noted until
-    /// [`Postgres::forget_unfinished`].
+    /// Moves the stopped server's directories to their pre-restore locations. Returns whether they
+    /// had the marker of an interrupted operation, which stays until [`Postgres::clear_markers`].
     ///
     /// # Errors
-    /// It runs; the files.
+    /// The server is running, or a file operation failed.
     pub async fn set_aside(&self) -> Result<bool, Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
         let unfinished = self.any_marker();
@@ -114,27 +114,29 @@ impl Postgres {
         Ok(unfinished.is_some())
     }
 
-    /// What was unfinished in the data directory is not there any more.
+    /// Removes the markers of interrupted operations, once the directory they describe has been
+    /// moved away.
     ///
     /// # Errors
-    /// The notes cannot be removed.
+    /// A marker could not be removed.
     pub fn forget_unfinished(&self) -> Result<(), Error> {
         let all = [Marker::Initdb, Marker::Rewind, Marker::Swap];
-        all.into_iter().try_for_each(|it| self.clear_marker(it))
+        all.into_iter().try_for_each(|marker| self.clear_marker(marker))
     }
 
-    /// Makes the restored copy the data directory. The place is empty: what was there is aside.
+    /// Makes the restored copy the data directory. The previous contents must have been moved away.
     ///
     /// # Errors
-    /// There is none; the files.
+    /// The restored copy is missing, or a file operation failed.
     pub async fn take_restored(&self) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.require_stopped().await?;
         let data = &self.options().data_dir;
         let restored = Shelf::Restored.of(data);
         if !restored.exists() && is_nothing(data) {
             let why =
-                "the restored copy is gone; `clusterctl restore undo` goes back to what was before";
+                "the restored copy is missing; run `clusterctl restore undo` to return to \
+                 the pre-restore data";
             return Err(Error::Unusable {
                 why: why.to_owned(),
             });
@@ -144,11 +146,11 @@ impl Postgres {
         if let Some(wal) = &self.options().wal_dir {
             self.move_wal_out(data, wal)?;
         }
-        for note in NOTES {
-            remove_tree(&data.join(note))?;
+        for name in NOTES {
+            remove_tree(&data.join(name))?;
         }
-        let kept = Shelf::Aside.of(data).join(AUTO_CONF);
-        let text = durable_file::read(&kept)?.unwrap_or_default();
+        let pre_restore = Shelf::Aside.of(data).join(AUTO_CONF);
+        let text = durable_file::read(&pre_restore)?.unwrap_or_default();
         durable_file::write(&data.join(AUTO_CONF), text.as_bytes(), 0o600, self.owner())?;
         self.note_runs_with(&Least::new())?;
         self.put_standby_signal()?;
@@ -156,30 +158,30 @@ impl Postgres {
         Ok(())
     }
 
-    /// Moves what took the place of the old directories out of the way; the next step puts those back.
+    /// First step of undoing a restore: moves the restored directories away for deletion.
     ///
     /// # Errors
-    /// It runs; the files.
+    /// The server is running, or a file operation failed.
     pub async fn clear_for_return(&self) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
         let data = &self.options().data_dir;
         tablespaces::move_all(data, None, Some(Shelf::Doomed))?;
-        for place in self.options().wal_dir.iter().chain([data]) {
-            let doomed = Shelf::Doomed.of(place);
-            remove_tree(&doomed)?;
-            shift(place, &doomed)?;
+        for directory in self.options().wal_dir.iter().chain([data]) {
+            let trash = Shelf::Doomed.of(directory);
+            remove_tree(&trash)?;
+            shift(directory, &trash)?;
         }
         Ok(())
     }
 
-    /// Puts back what was moved aside, into an empty place.
+    /// Second step of undoing a restore: moves the pre-restore directories back.
     ///
     /// # Errors
-    /// It runs; the files.
+    /// The server is running, or a file operation failed.
     pub async fn take_back(&self, was_unfinished: bool) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.require_stopped().await?;
         let data = &self.options().data_dir;
         shift(&Shelf::Aside.of(data), data)?;
@@ -195,41 +197,43 @@ impl Postgres {
         self.note_runs_with(&Least::new())
     }
 
-    /// Removes what was moved aside. It is out of the way at once; removing it may take long, and goes on beside.
+    /// Deletes the pre-restore directories. They are renamed at once and deleted in the background,
+    /// which may take long.
     ///
     /// # Errors
-    /// It cannot be moved.
+    /// They could not be renamed.
     pub async fn drop_aside(&self) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         let data = &self.options().data_dir;
-        let kept = Shelf::Aside.of(data);
-        tablespaces::move_all(&kept, Some(Shelf::Aside), Some(Shelf::Doomed))?;
-        for place in self.options().wal_dir.iter().chain([data]) {
-            let (aside, doomed) = (Shelf::Aside.of(place), Shelf::Doomed.of(place));
-            if aside.exists() && doomed.exists() {
-                remove_tree(&doomed)?;
+        let pre_restore = Shelf::Aside.of(data);
+        tablespaces::move_all(&pre_restore, Some(Shelf::Aside), Some(Shelf::Doomed))?;
+        for directory in self.options().wal_dir.iter().chain([data]) {
+            let (aside, trash) = (Shelf::Aside.of(directory), Shelf::Doomed.of(directory));
+            if aside.exists() && trash.exists() {
+                remove_tree(&trash)?;
             }
-            shift(&aside, &doomed)?;
+            shift(&aside, &trash)?;
         }
         self.remove_doomed();
         Ok(())
     }
 
-    /// Removes what nobody needs any more, beside everything else; also what an earlier daemon did not get to.
+    /// Deletes obsolete directories in the background, including those left by an earlier daemon
+    /// process.
     pub fn remove_doomed(&self) {
         let postgres = self.clone();
         drop(tokio::task::spawn_blocking(move || {
             let data = &postgres.options().data_dir;
-            let of_tablespaces = tablespaces::remove_all(&Shelf::Doomed.of(data), Shelf::Doomed);
-            let places = postgres.options().wal_dir.iter().chain([data]);
-            let own = places.map(|place| remove_tree(&Shelf::Doomed.of(place)));
-            for error in own.chain([of_tablespaces]).filter_map(Result::err) {
-                tracing::warn!(%error, "what is needed no more could not be removed");
+            let tablespace_result = tablespaces::remove_all(&Shelf::Doomed.of(data), Shelf::Doomed);
+            let directories = postgres.options().wal_dir.iter().chain([data]);
+            let results = directories.map(|directory| remove_tree(&Shelf::Doomed.of(directory)));
+            for error in results.chain([tablespace_result]).filter_map(Result::err) {
+                tracing::warn!(%error, "could not remove obsolete data directory");
             }
         }));
     }
 
-    /// Lets `pg_wal` of a data directory lead to `wal`, if it is a link.
+    /// Points `pg_wal` of a data directory at `wal`, if it is a symbolic link.
     fn link_wal(&self, data: &Path, wal: &Path) -> Result<(), Error> {
         let link = data.join("pg_wal");
         if fs::read_link(&link).is_err() {
@@ -239,7 +243,7 @@ impl Postgres {
         linked.map_err(file("link", &link))
     }
 
-    /// A restored copy has its WAL inside; this member keeps it on another volume.
+    /// Moves the WAL of a restored copy to this member's separate WAL directory, and links to it.
     pub(super) fn move_wal_out(&self, data: &Path, wal: &Path) -> Result<(), Error> {
         let inside = data.join("pg_wal");
         if fs::read_link(&inside).is_ok() {
@@ -247,7 +251,7 @@ impl Postgres {
         }
         durable_file::make_directory(wal, self.owner())?;
         copy_tree(&inside, wal, self.owner())?;
-        durable_file::sync_directory(wal).map_err(file("make durable", wal))?;
+        durable_file::sync_directory(wal).map_err(file("fsync", wal))?;
         remove_tree(&inside)?;
         symlink(wal, &inside).map_err(file("link", &inside))
     }
@@ -261,13 +265,14 @@ fn file<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Err
     }
 }
 
-/// Moves a directory, or what is in it where one of the two lies in the other. What is not there was moved before.
+/// Renames a directory, or moves its contents if one path is inside the other. A missing or empty
+/// source counts as already moved.
 pub(super) fn shift(from: &Path, to: &Path) -> Result<(), Error> {
     if is_nothing(from) {
         return Ok(());
     }
     if from.starts_with(to) || to.starts_with(from) {
-        fs::create_dir_all(to).map_err(file("make", to))?;
+        fs::create_dir_all(to).map_err(file("create", to))?;
         move_contents(from, to).map_err(file("move", from))?;
         if from.starts_with(to) {
             fs::remove_dir(from).map_err(file("remove", from))?;
@@ -276,10 +281,10 @@ pub(super) fn shift(from: &Path, to: &Path) -> Result<(), Error> {
     }
     fs::rename(from, to).map_err(file("rename", from))?;
     let parent = to.parent().unwrap_or(Path::new("/"));
-    durable_file::sync_directory(parent).map_err(file("make durable", parent))
+    durable_file::sync_directory(parent).map_err(file("fsync", parent))
 }
 
-/// Copies files, each durable.
+/// Copies a directory tree and fsyncs each file.
 fn copy_tree(from: &Path, to: &Path, owner: Owner) -> Result<(), Error> {
     for entry in fs::read_dir(from).map_err(file("list", from))?.flatten() {
         let (source, target) = (entry.path(), to.join(entry.file_name()));
@@ -301,30 +306,30 @@ mod tests {
 
     #[test]
     fn a_directory_is_moved_once_however_often_it_is_asked_for() {
-        let place = tempfile::tempdir().expect("a folder");
-        let (data, aside) = (place.path().join("data"), place.path().join("data.aside"));
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let (data, aside) = (directory.path().join("data"), directory.path().join("data.aside"));
         fs::create_dir(&data).expect("made");
         fs::write(data.join("PG_VERSION"), "15").expect("written");
         for _ in 0..2 {
             shift(&data, &aside).expect("moved");
             assert!(!data.exists() && aside.join("PG_VERSION").exists());
         }
-        fs::create_dir(&data).expect("an empty one in its place");
-        shift(&aside, &data).expect("moved back over it");
+        fs::create_dir(&data).expect("create an empty directory at the old path");
+        shift(&aside, &data).expect("move back over the empty directory");
         assert!(data.join("PG_VERSION").exists() && !aside.exists());
     }
 
     #[test]
     fn files_of_a_mount_point_move_inside_it_and_go_on_where_they_were() {
-        let place = tempfile::tempdir().expect("a folder");
-        let data = place.path();
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let data = directory.path();
         let aside = within(data, ASIDE);
         for name in ["PG_VERSION", "global"] {
             fs::write(data.join(name), name).expect("written");
         }
-        fs::create_dir(&aside).expect("cut off before");
+        fs::create_dir(&aside).expect("simulate an interrupted move");
         fs::rename(data.join("global"), aside.join("global")).expect("moved");
-        shift(data, &aside).expect("the rest");
+        shift(data, &aside).expect("resume the move");
         assert!(is_nothing(data) && aside.join("PG_VERSION").exists());
         shift(data, &aside).expect("again");
         shift(&aside, data).expect("back");

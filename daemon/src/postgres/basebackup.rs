@@ -1,7 +1,8 @@
-//! Copies a running server into an empty place beside the data directory, checks it, swaps it in.
+//! Clones a running server with pg_basebackup into a staging directory, verifies the copy and swaps
+//! it in.
 //!
-//! Only the swap is bracketed by a marker: before it nothing that could be started is touched, so a
-//! clone that is cut off leaves everything as it was. Putting the copy in place is in `swap`.
+//! Only the swap needs a marker file. Until then the data directory is not modified, so an
+//! interrupted clone leaves it usable.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,53 +17,54 @@ use super::options::{Progress, Upstream};
 use super::swap::{Place, Places, remove_tree};
 use super::{Error, Postgres, conninfo, durable_file};
 
-/// What the C library says of a full volume; messages are asked for in English.
+/// The C library's message for `ENOSPC`. Tools run in the C locale.
 const NO_SPACE: &str = "No space left on device";
 
-/// What a copy must be of.
+/// What a clone must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CopyOf {
-    /// The database system.
+    /// The system identifier.
     pub database: u64,
-    /// The timeline the source is on.
+    /// The source's current timeline.
     pub timeline: TimelineId,
 }
 
 impl Postgres {
-    /// Copies `upstream` and swaps the copy in; the caller then gives it a new incarnation and
-    /// starts it as a standby. Nothing of the old directory is lost before `discard_old`.
+    /// Clones `upstream` and swaps the copy in. The caller then assigns a new incarnation and
+    /// starts it as a standby. The old directories are kept until [`Postgres::discard_old`].
     ///
-    /// Nothing is touched when the source is not database system `wanted` (hazards K2): an address
-    /// may lead to somebody else's server that lets us in.
+    /// Nothing is modified if the source's system identifier differs from `wanted`: the address may
+    /// lead to an unrelated server that accepts our credentials.
     pub async fn clone_from(
         &self,
         upstream: &Upstream,
         wanted: Option<CopyOf>,
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.prepare_clone(upstream, wanted).await?;
-        let places = self.clone_places()?;
-        self.copy_and_swap(upstream, wanted, places, progress).await
+        let dirs = self.clone_places()?;
+        self.copy_and_swap(upstream, wanted, dirs, progress).await
     }
 
-    /// Nothing runs here that would write into the same place, and the source is the right database.
+    /// Ensures that no local process writes to the staging directories, and that the source has the
+    /// expected system identifier.
     pub(super) async fn prepare_clone(
         &self,
         upstream: &Upstream,
         wanted: Option<CopyOf>,
     ) -> Result<(), Error> {
         self.require_stopped().await?;
-        // One that an earlier daemon started would write into the same place.
+        // A tool started by an earlier daemon process would write to the same directory.
         self.cancel_tools().await?;
-        self.write_config(&self.inputs())?; // the passfile must be there
+        self.write_config(&self.inputs())?; // creates the passfile
         if let Some(wanted) = wanted {
             self.require_database(upstream, wanted.database).await?;
         }
         Ok(())
     }
 
-    /// The directories that a clone replaces, as they are linked now.
+    /// The directories that a clone replaces, according to the current symbolic links.
     pub(super) fn clone_places(&self) -> Result<Places, Error> {
         let wal = self.options().wal_dir.as_deref();
         Ok(Places {
@@ -76,39 +78,39 @@ impl Postgres {
         &self,
         upstream: &Upstream,
         wanted: Option<CopyOf>,
-        mut places: Places,
+        mut dirs: Places,
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let more = self.tablespaces_of(upstream, &places.tablespaces).await;
-        places.tablespaces.extend(more);
-        for place in places.all() {
-            remove_tree(&place.clone)?;
-            durable_file::make_directory(&place.clone, self.owner())?;
+        let more = self.tablespaces_of(upstream, &dirs.tablespaces).await;
+        dirs.tablespaces.extend(more);
+        for dir in dirs.all() {
+            remove_tree(&dir.clone)?;
+            durable_file::make_directory(&dir.clone, self.owner())?;
         }
         let Places {
             data,
             wal,
             tablespaces,
-        } = &places;
+        } = &dirs;
         let arguments = self.basebackup_arguments(upstream, data, wal.as_ref(), tablespaces);
         self.copy(arguments, &data.clone, progress).await?;
         self.verify(&data.clone).await?;
         if let Some(wanted) = wanted {
             self.require_timeline(&data.clone, wanted.timeline).await?;
         }
-        self.put_in_place(&places)
+        self.put_in_place(&dirs)
     }
 
-    /// The copies that lie beside them become the data, the WAL and the tablespaces of a standby.
-    pub(super) fn put_in_place(&self, places: &Places) -> Result<(), Error> {
+    /// Activates the staged data, WAL and tablespace directories as a standby.
+    pub(super) fn put_in_place(&self, dirs: &Places) -> Result<(), Error> {
         let Places {
             data,
             wal,
             tablespaces,
-        } = places;
+        } = dirs;
         self.set_marker(Marker::Swap, "")?;
         self.swap_in(data, wal.as_ref(), tablespaces)?;
-        // What the old copy ran with is nothing to the new one.
+        // The old directory's parameter minimums do not apply to the new one.
         self.note_runs_with(&Least::new())?;
         self.put_standby_signal()?;
         self.remove_placeholders()?;
@@ -117,7 +119,8 @@ impl Postgres {
         self.clear_marker(Marker::Initdb)
     }
 
-    /// A source that was granted another epoch in the meantime has WAL that the caller does not know of.
+    /// A source that was promoted in a newer epoch meanwhile has WAL that the caller does not know
+    /// about.
     async fn require_timeline(&self, copy: &Path, wanted: TimelineId) -> Result<(), Error> {
         let found = self.control_data_in(copy).await?.checkpoint_timeline;
         if found == wanted {
@@ -126,21 +129,22 @@ impl Postgres {
         Err(Error::CopyOfAnotherTimeline { found, wanted })
     }
 
-    /// Asks the source which database system it is, the way pg_basebackup will come in.
+    /// Checks the source's system identifier over the same kind of connection that pg_basebackup
+    /// uses.
     async fn require_database(&self, upstream: &Upstream, wanted: u64) -> Result<(), Error> {
-        let said = self.ask_upstream(upstream, "IDENTIFY_SYSTEM").await?;
-        let first = said.split('|').next().unwrap_or_default();
+        let output = self.ask_upstream(upstream, "IDENTIFY_SYSTEM").await?;
+        let first = output.split('|').next().unwrap_or_default();
         match first.trim().parse() {
             Ok(found) if found == wanted => Ok(()),
             Ok(found) => Err(Error::WrongDatabase { found, wanted }),
             Err(_) => {
-                let why = format!("it says no system identifier: {}", said.trim());
+                let why = format!("IDENTIFY_SYSTEM returned no system identifier: {}", output.trim());
                 Err(Error::SourceUnreachable { why })
             }
         }
     }
 
-    /// Ends the tools that run for us; a clone or rewind under way then fails.
+    /// Kills all running tools, which makes a clone or rewind in progress fail.
     pub async fn cancel_tools(&self) -> Result<(), Error> {
         Ok(self.supervisor().kill_tools().await?)
     }
@@ -174,70 +178,71 @@ impl Postgres {
         if let Some(method) = compression.filter(|_| self.major().has_server_compression()) {
             args.push(format!("--compress=server-{method}"));
         }
-        // Those of the operator come last: of two the last one counts.
+        // The operator's options come last, so that they override ours.
         args.extend(self.options().clone_options.iter().cloned());
         let map = &self.options().tablespace_map;
         let mut mapped: Vec<(PathBuf, PathBuf)> = tablespaces
             .iter()
-            .map(|place| {
-                let theirs = map.iter().find(|(_, ours)| *ours == place.current);
-                let theirs = theirs.map_or(&place.current, |(theirs, _)| theirs);
-                (theirs.clone(), place.clone.clone())
+            .map(|dir| {
+                let remote = map.iter().find(|(_, local)| *local == dir.current);
+                let remote = remote.map_or(&dir.current, |(remote, _)| remote);
+                (remote.clone(), dir.clone.clone())
             })
             .collect();
-        for (theirs, ours) in map {
-            if !mapped.iter().any(|(known, _)| known == theirs) {
-                mapped.push((theirs.clone(), ours.clone()));
+        for (remote, local) in map {
+            if !mapped.iter().any(|(known, _)| known == remote) {
+                mapped.push((remote.clone(), local.clone()));
             }
         }
-        for (theirs, ours) in mapped {
-            args.push(format!("--tablespace-mapping={}", mapping(&theirs, &ours)));
+        for (remote, local) in mapped {
+            args.push(format!("--tablespace-mapping={}", mapping(&remote, &local)));
         }
         args
     }
 
-    /// Runs pg_basebackup and tells how far it is; stops it when the volume cannot hold the copy.
+    /// Runs pg_basebackup and reports its progress. Aborts it if the volume is too small for the
+    /// copy.
     pub(super) async fn copy(
         &self,
         arguments: Vec<String>,
-        place: &Path,
+        path: &Path,
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
         let output = self.state_path("pg_basebackup.log");
         let run = self.run_tool("pg_basebackup", arguments, None);
         tokio::pin!(run);
         let mut tick = tokio::time::interval(Duration::from_millis(250));
-        let mut room_checked = false;
+        let mut space_checked = false;
         loop {
             tokio::select! {
                 ended = &mut run => {
-                    let said = durable_file::read_lossy(&output).ok().flatten().unwrap_or_default();
-                    let now = last_progress(&said).unwrap_or(*progress.borrow());
-                    if ended.is_err() && said.contains(NO_SPACE) {
-                        remove_tree(place)?;
-                        let needs = now.total_bytes.unwrap_or(now.done_bytes);
-                        let has = free_bytes(place.parent().unwrap_or(place));
-                        return Err(Error::NoRoom { needs_bytes: needs, has_bytes: has });
+                    let log = durable_file::read_lossy(&output).ok().flatten().unwrap_or_default();
+                    let current = last_progress(&log).unwrap_or(*progress.borrow());
+                    if ended.is_err() && log.contains(NO_SPACE) {
+                        remove_tree(path)?;
+                        let needed = current.total_bytes.unwrap_or(current.done_bytes);
+                        let available = free_bytes(path.parent().unwrap_or(path));
+                        return Err(Error::NoRoom { needs_bytes: needed, has_bytes: available });
                     }
                     ended.map_err(unreachable_source)?;
-                    let done = now.total_bytes.unwrap_or(now.done_bytes).max(now.done_bytes);
-                    progress.send_replace(Progress { done_bytes: done, total_bytes: now.total_bytes });
+                    let done = current.total_bytes.unwrap_or(current.done_bytes).max(current.done_bytes);
+                    progress.send_replace(Progress { done_bytes: done, total_bytes: current.total_bytes });
                     return Ok(());
                 }
                 _ = tick.tick() => {
-                    let said = durable_file::read_lossy(&output).ok().flatten().unwrap_or_default();
-                    let Some(now) = last_progress(&said) else { continue };
-                    progress.send_replace(now);
-                    let needs = now.total_bytes.unwrap_or(0).saturating_sub(now.done_bytes);
-                    if !room_checked && now.total_bytes.is_some() {
-                        room_checked = true;
-                        let has = free_bytes(place);
-                        if needs > has {
+                    let log = durable_file::read_lossy(&output).ok().flatten().unwrap_or_default();
+                    let Some(current) = last_progress(&log) else { continue };
+                    progress.send_replace(current);
+                    let needed = current.total_bytes.unwrap_or(0).saturating_sub(current.done_bytes);
+                    if !space_checked && current.total_bytes.is_some() {
+                        space_checked = true;
+                        let available = free_bytes(path);
+                        if needed > available {
                             self.cancel_tools().await?;
-                            // The tool must be gone before its files are removed.
+                            // The tool must have exited before its files are removed.
                             let _ = (&mut run).await;
-                            remove_tree(place)?;
-                            return Err(Error::NoRoom { needs_bytes: needs, has_bytes: has });
+                            remove_tree(path)?;
+                            return Err(Error::NoRoom { needs_bytes: needed, has_bytes: available });
                         }
                     }
                 }
@@ -249,25 +254,25 @@ impl Postgres {
         let arguments = vec!["--exit-on-error".to_owned(), clone.display().to_string()];
         match self.run_tool("pg_verifybackup", arguments, None).await {
             Ok(_) => Ok(()),
-            Err(Error::ToolFailed { said, .. }) => Err(Error::BadCopy { why: said }),
+            Err(Error::ToolFailed { output, .. }) => Err(Error::BadCopy { why: output }),
             Err(error) => Err(error),
         }
     }
 }
 
-/// A tool that could not even connect has changed nothing.
+/// Classifies a connection failure, after which nothing has been modified.
 fn unreachable_source(error: Error) -> Error {
     match error {
-        Error::ToolFailed { said, .. } if said.contains("connection to server") => {
-            Error::SourceUnreachable { why: said }
+        Error::ToolFailed { output, .. } if output.contains("connection to server") => {
+            Error::SourceUnreachable { why: output }
         }
         other => other,
     }
 }
 
 /// The last `done/total kB` that pg_basebackup printed.
-fn last_progress(said: &str) -> Option<Progress> {
-    let line = said
+fn last_progress(output: &str) -> Option<Progress> {
+    let line = output
         .rsplit(['\r', '\n'])
         .find(|line| line.contains(" kB ("))?;
     let (done, rest) = line.trim().split_once('/')?;
@@ -289,9 +294,9 @@ mod tests {
 
     #[test]
     fn progress_is_read_from_what_the_tool_prints() {
-        let said = "pg_basebackup: initiating base backup\n 0/31046 kB (0%), 0/1 tablespace\n  \
+        let output = "pg_basebackup: initiating base backup\n 0/31046 kB (0%), 0/1 tablespace\n  \
                     23188/31046 kB (74%), 0/1 tablespace\n";
-        let progress = last_progress(said).expect("there is a line");
+        let progress = last_progress(output).expect("a progress line");
         assert_eq!(progress.done_bytes, 23188 * 1024);
         assert_eq!(progress.total_bytes, Some(31046 * 1024));
         assert_eq!(last_progress("nothing"), None);

@@ -1,7 +1,8 @@
-//! A copy in the place of the old one, which is removed first. Whether that may be is decided elsewhere.
+//! Clones after deleting the old data, for volumes that cannot hold two copies. The caller decides
+//! whether that is allowed.
 //!
-//! The surprise: the marker is set before anything is removed, so whatever interrupts this leaves a
-//! directory that is never started, and a clone into it that then fits.
+//! The marker file is written before anything is deleted. After an interruption the directory is
+//! never started, and there is enough space for the next clone.
 
 use std::path::Path;
 
@@ -14,14 +15,14 @@ use super::swap::{Place, empty_directory};
 use super::{Error, Postgres};
 
 impl Postgres {
-    /// Fails unless a copy of this size fits once the old one is removed.
+    /// Checks that a copy of this size fits once the old data is deleted.
     ///
     /// # Errors
-    /// [`Error::NoRoom`], with what would be free then.
+    /// [`Error::NoSpace`], with the space that would be free then.
     pub fn require_room_in_place(&self, needs_bytes: u64) -> Result<(), Error> {
-        let places = self.clone_places()?;
-        let own: u64 = places.all().map(bytes_of).sum();
-        let has_bytes = free_bytes(&self.options().data_dir).saturating_add(own);
+        let dirs = self.clone_places()?;
+        let reclaimable: u64 = dirs.all().map(bytes_of).sum();
+        let has_bytes = free_bytes(&self.options().data_dir).saturating_add(reclaimable);
         if needs_bytes > has_bytes {
             return Err(Error::NoRoom {
                 needs_bytes,
@@ -31,35 +32,35 @@ impl Postgres {
         Ok(())
     }
 
-    /// Removes what is here, and what earlier clones have replaced, then clones as ever. The source has
-    /// answered as the right database before.
+    /// Deletes the current data and the directories that earlier clones replaced, then clones. The
+    /// source's system identifier is checked first.
     ///
     /// # Errors
-    /// As for a clone; what was here is gone then.
+    /// As for [`Postgres::clone_from`], but the old data may already be deleted.
     pub async fn clone_in_place(
         &self,
         upstream: &Upstream,
         wanted: Option<CopyOf>,
         progress: watch::Sender<Progress>,
     ) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.prepare_clone(upstream, wanted).await?;
-        let places = self.clone_places()?;
+        let dirs = self.clone_places()?;
         self.set_marker(Marker::Swap, "")?;
-        for place in places.all() {
-            for old in place.olds() {
+        for dir in dirs.all() {
+            for old in dir.olds() {
                 super::swap::remove_tree(&old)?;
             }
-            empty_directory(&place.current)?;
+            empty_directory(&dir.current)?;
         }
-        self.copy_and_swap(upstream, wanted, places, progress).await
+        self.copy_and_swap(upstream, wanted, dirs, progress).await
     }
 }
 
-/// Bytes that are free once a place is emptied.
-fn bytes_of(place: &Place) -> u64 {
-    let beside = place.olds().into_iter();
-    let beside = beside.filter(|old| !old.starts_with(&place.current));
-    let beside: u64 = beside.map(|old| bytes_under(&old)).sum();
-    bytes_under(Path::new(&place.current)) + beside
+/// The bytes freed by deleting a directory and its replaced versions.
+fn bytes_of(dir: &Place) -> u64 {
+    let siblings = dir.olds().into_iter();
+    let siblings = siblings.filter(|old| !old.starts_with(&dir.current));
+    let siblings: u64 = siblings.map(|old| bytes_under(&old)).sum();
+    bytes_under(Path::new(&dir.current)) + siblings
 }

@@ -1,17 +1,19 @@
-//! How the text of the databases is sorted on this host, and on the newest primary's [L4].
+//! Collation library versions on this host and on the latest primary.
 
 use cluster_core::model::collations::{Collations, OfPrimary};
 
 use super::{Error, Postgres, durable_file, sql};
 
-/// What was last heard of a primary: whoever starts while there is none must know it.
+/// Stores the last versions reported by a primary, for a daemon that starts while there is no
+/// primary.
 const FILE: &str = "primary-collations.json";
 
 impl Postgres {
-    /// As the running server tells it. None: a version that does not (before 15).
+    /// The collation versions of the running server. `None` before PostgreSQL 15, which does not
+    /// report them.
     ///
     /// # Errors
-    /// The server did not answer.
+    /// The server does not respond.
     pub async fn collations(&self) -> Result<Option<Collations>, Error> {
         if !self.major().tells_collations() {
             return Ok(None);
@@ -25,18 +27,19 @@ impl Postgres {
         Ok(Some(Collations(rows.collect())))
     }
 
-    /// What [`Postgres::keep_collations_of_primary`] kept, by this daemon or an earlier one.
+    /// The versions last saved by [`Postgres::store_collations_of_primary`].
     pub fn collations_of_primary(&self) -> Option<OfPrimary> {
         let text = durable_file::read(&self.state_path(FILE)).ok()??;
         serde_json::from_str(&text).ok()
     }
 
-    /// Kept outside the data directory: a copy of one must not bring it along.
+    /// Saves the primary's versions outside the data directory, so that clones do not inherit the
+    /// file.
     ///
     /// # Errors
-    /// It could not be written.
-    pub fn keep_collations_of_primary(&self, told: &OfPrimary) -> Result<(), Error> {
-        let text = serde_json::to_string(told).expect("names and versions are plain data");
+    /// The file could not be written.
+    pub fn keep_collations_of_primary(&self, collations: &OfPrimary) -> Result<(), Error> {
+        let text = serde_json::to_string(collations).expect("names and versions always serialize");
         durable_file::write(&self.state_path(FILE), text.as_bytes(), 0o600, self.owner())
     }
 }

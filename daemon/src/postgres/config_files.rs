@@ -1,8 +1,9 @@
-//! The files PostgreSQL is started with. They lie outside PGDATA and belong to the daemon.
+//! Generates PostgreSQL's configuration files, which the daemon owns and keeps outside PGDATA.
 //!
-//! What never changes while a server runs goes on the command line, which ALTER SYSTEM cannot
-//! override; the rest is a generated `postgresql.conf`. The surprise: `postgresql.auto.conf` stays
-//! in PGDATA and is read after our file, so managed keys are scrubbed from it before every start.
+//! Parameters that never change while the server runs go on the command line, where `ALTER SYSTEM`
+//! cannot override them. The rest go into a generated `postgresql.conf`. `postgresql.auto.conf`
+//! stays in PGDATA and is read after that file, so managed parameters are removed from it before
+//! every start.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -26,10 +27,10 @@ pub(super) const HBA: &str = "pg_hba.conf";
 pub(super) const AUTO_CONF: &str = "postgresql.auto.conf";
 const IDENT: &str = "pg_ident.conf";
 const INPUTS: &str = "config-inputs.json";
-/// Included by the postgresql.conf that our initdb leaves in PGDATA.
+/// The file with settings for a start without clusterd. The `postgresql.conf` that we create in
+/// PGDATA includes it.
 pub(super) const FOREIGN_START: &str = "clusterd-foreign-start.conf";
-/// Our defaults where PostgreSQL's would make a cluster slow to notice or slow to follow; users may
-/// set these. Source: hazards section 8; X22 for the status interval.
+/// Defaults that suit a replicated cluster better than PostgreSQL's. Users may override them.
 const DEFAULTS: &[(&str, &str)] = &[
     ("max_replication_slots", "16"),
     ("max_slot_wal_keep_size", "4GB"),
@@ -46,19 +47,20 @@ const STANDBY_DEFAULTS: &[(&str, &str)] = &[
     ("wal_retrieve_retry_interval", "200ms"),
 ];
 
-/// Parameters that must not go below what a cluster needs.
+/// The minimum values that a cluster needs.
 const FLOORS: &[(&str, u32)] = &[("max_wal_senders", 8), ("max_replication_slots", 8)];
 
 impl Postgres {
-    /// A path in our own directory.
+    /// A path in the state directory.
     pub(super) fn state_path(&self, name: &str) -> std::path::PathBuf {
         self.options().state_dir.join(name)
     }
 
-    /// Writes every configuration file from `inputs` and remembers them. Does not reload.
+    /// Writes all configuration files from `inputs` and remembers the inputs. Does not reload.
     ///
-    /// Not durable, because every start writes them anew; what must survive a power cut is the
-    /// promise outside PGDATA, and no hand-over waits for a disk here.
+    /// The files are not fsynced, so a switchover never waits for the disk here. Every start
+    /// regenerates them; what must survive a power loss is the member's minimum epoch, which is
+    /// stored separately.
     pub fn write_config(&self, inputs: &ConfigInputs) -> Result<(), Error> {
         let problems = self.refuse_managed(inputs);
         if !problems.is_empty() {
@@ -99,8 +101,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Whether the files are as this process would write them: what the member's config file says may be another thing
-    /// than when an earlier process did.
+    /// Whether the files on disk match what this process would write. The member's config file may
+    /// have changed since an earlier process wrote them.
     pub async fn is_config_current(&self) -> bool {
         let postgres = self.clone();
         let compared = tokio::task::spawn_blocking(move || {
@@ -119,7 +121,7 @@ impl Postgres {
         compared.await.unwrap_or(true)
     }
 
-    /// The inputs of the files as an earlier daemon wrote them.
+    /// The inputs from which an earlier daemon process wrote the files.
     pub(super) fn read_inputs(&self) -> Option<ConfigInputs> {
         let text = durable_file::read(&self.state_path(INPUTS))
             .ok()
@@ -128,10 +130,10 @@ impl Postgres {
     }
 
     /// The postmaster's arguments.
-    pub(super) fn server_arguments(&self, least: &Least) -> Vec<String> {
+    pub(super) fn server_arguments(&self, minimums: &Least) -> Vec<String> {
         let options = self.options();
         let mut args = vec!["-D".to_owned(), options.data_dir.display().to_string()];
-        for (name, value) in self.fixed_parameters(least) {
+        for (name, value) in self.fixed_parameters(minimums) {
             args.push("-c".to_owned());
             args.push(format!("{name}={value}"));
         }
@@ -139,7 +141,7 @@ impl Postgres {
     }
 
     /// Parameters that never change while a server runs.
-    fn fixed_parameters(&self, least: &Least) -> Vec<(String, String)> {
+    fn fixed_parameters(&self, minimums: &Least) -> Vec<(String, String)> {
         let options = self.options();
         let path = |name: &str| self.state_path(name).display().to_string();
         let mut fixed: Vec<(String, String)> = [
@@ -175,22 +177,24 @@ impl Postgres {
         .map(|(name, value)| (name.to_owned(), value))
         .collect();
         if self.copies_logical_slots() {
-            // Not in the file: without `wal_level = logical`, which only a start can change, it is an error.
+            // Not in the file: it is an error without `wal_level = logical`, which only a restart
+            // can change.
             fixed.push(("sync_replication_slots".to_owned(), "on".to_owned()));
         }
         if self.major().has_allow_alter_system() {
             fixed.push(("allow_alter_system".to_owned(), "off".to_owned()));
         }
-        // Recovery refuses values below the primary's (hazards X23): run with the larger one; the
-        // lower value takes effect through `lower_parameters`.
-        for name in self.lowered(least).keys() {
-            fixed.push(((*name).to_owned(), least[name].to_string()));
+        // Recovery rejects values below the primary's, so run with the higher value. The lower one
+        // takes effect through `lower_parameters`.
+        for name in self.lowered(minimums).keys() {
+            fixed.push(((*name).to_owned(), minimums[name].to_string()));
         }
         fixed
     }
 
-    /// What a start by somebody else needs so that it ends as a read-only server rather than in an
-    /// error (hazards C8): the values that recovery insists on, beside PGDATA's own postgresql.conf.
+    /// Writes the minimum values that recovery requires to a file that PGDATA's own
+    /// `postgresql.conf` includes. A start without clusterd then yields a read-only server instead
+    /// of an error.
     pub(super) fn write_foreign_start(&self, least: &Least) -> Result<(), Error> {
         let mut text = String::from(
             "# Written by clusterd at every start. clusterd itself does not use this file: it is for\n\
@@ -198,11 +202,11 @@ impl Postgres {
         );
         let wanted = self.user_parameters(&self.inputs());
         for (name, least) in least {
-            let asked = wanted
+            let configured = wanted
                 .get(*name)
                 .and_then(|value| value.parse().ok())
                 .unwrap_or(0);
-            let _ = writeln!(text, "{name} = {}", asked.max(*least));
+            let _ = writeln!(text, "{name} = {}", configured.max(*least));
         }
         let path = self.data_path(FOREIGN_START);
         if durable_file::read(&path)?.as_deref() == Some(&text) {
@@ -211,8 +215,8 @@ impl Postgres {
         durable_file::write(&path, text.as_bytes(), 0o600, self.owner())
     }
 
-    /// Defaults, imported ones, the cluster's, those of the member's config file and those set for it at
-    /// run time, the later over the earlier.
+    /// Merges parameters, in increasing precedence: defaults, imported values, cluster settings,
+    /// the member's config file, and the member's runtime settings.
     pub(super) fn wanted_parameters(&self, inputs: &ConfigInputs) -> BTreeMap<String, String> {
         let mut all: BTreeMap<String, String> = DEFAULTS
             .iter()
@@ -225,11 +229,11 @@ impl Postgres {
             );
         }
         if self.options().archive_command.is_some() {
-            // What was written since the last segment is not in the archive.
+            // Bounds how long WAL in the current segment stays unarchived.
             all.insert("archive_timeout".to_owned(), "60s".to_owned());
         }
-        // After a crash the server makes every file durable before it reads WAL: with one call for the
-        // volume, or file by file, which takes seconds where there are thousands.
+        // After a crash the server fsyncs the data directory before it replays WAL. One `syncfs`
+        // call avoids syncing file by file, which takes seconds with thousands of files.
         let release = rustix::system::uname();
         if self.major().has_recovery_init_sync_method()
             && version::syncfs_reports_errors(&release.release().to_string_lossy())
@@ -239,24 +243,26 @@ impl Postgres {
         let imported = self.imported().parameters;
         let own = &self.options().parameters;
         let cluster = &inputs.parameters;
-        let set = &inputs.member_parameters;
-        for (name, value) in imported.iter().chain(cluster).chain(own).chain(set) {
+        let runtime = &inputs.member_parameters;
+        for (name, value) in imported.iter().chain(cluster).chain(own).chain(runtime) {
             let name = name.to_ascii_lowercase();
-            // Ours stay ours, even if a later release manages more than the one that imported.
-            // Only the member's config file may name a file to include.
+            // Managed parameters are filtered here too, because a later release may manage more
+            // than the one that did the import. Only the member's config file may include other
+            // files.
             let is_allowed = !parameters::is_directive(&name) || own.get(&name) == Some(value);
             if parameters::managed(&name).is_none() && is_allowed {
                 all.insert(name, value.clone());
             }
         }
         if all["wal_level"] == "logical" {
-            // Without it the primary removes what the copies of logical slots on its standbys need.
+            // Without it, the primary vacuums rows that the logical slots on its standbys still
+            // need.
             all.entry("hot_standby_feedback".to_owned())
                 .or_insert_with(|| "on".to_owned());
         }
         for (name, floor) in FLOORS {
             if let Some(value) = all.get_mut(*name)
-                && value.parse::<u32>().is_ok_and(|asked| asked < *floor)
+                && value.parse::<u32>().is_ok_and(|configured| configured < *floor)
             {
                 *value = floor.to_string();
             }
@@ -264,7 +270,7 @@ impl Postgres {
         all
     }
 
-    /// The user's parameters, with the additions that depend on what the server is doing.
+    /// The user's parameters, plus those that depend on the server's current role.
     fn parameters_for_role(&self, inputs: &ConfigInputs) -> BTreeMap<String, String> {
         let mut all = self.user_parameters(inputs);
         let is_open_primary =
@@ -308,8 +314,8 @@ impl Postgres {
         let conninfo = inputs.upstream.as_ref().map(|up| self.primary_conninfo(up));
         let slot = inputs.upstream.as_ref().and_then(|up| up.slot.clone());
         let conninfo = conninfo.unwrap_or_default();
-        let only_named = inputs.upstream.as_ref().is_some_and(|up| up.only_named);
-        let (connects_to, named) = match only_named {
+        let is_archive_only = inputs.upstream.as_ref().is_some_and(|up| up.only_named);
+        let (connects_to, named) = match is_archive_only {
             true => ("", conninfo.as_str()),
             false => (conninfo.as_str(), ""),
         };
@@ -320,8 +326,8 @@ impl Postgres {
             "restore_command",
             inputs.restore_command.as_deref().unwrap_or_default(),
         );
-        // archive_mode cannot change without a restart, so an idle archiver is a command that fails
-        // nothing and stores nothing: an empty one keeps segments, which only an archive may free.
+        // Changing `archive_mode` needs a restart, so archiving is disabled with a command that
+        // succeeds and stores nothing. An empty command would retain segments indefinitely.
         line(
             "archive_command",
             inputs
@@ -330,8 +336,8 @@ impl Postgres {
                 .or(self.options().archive_command.as_deref())
                 .unwrap_or("/bin/true"),
         );
-        let rests = inputs.sync_names == FENCE && mutants::is_on(Mutant::EmptyAtRest);
-        let names = if rests { "" } else { &inputs.sync_names };
+        let is_empty_at_rest = inputs.sync_names == FENCE && mutants::is_on(Mutant::EmptyAtRest);
+        let names = if is_empty_at_rest { "" } else { &inputs.sync_names };
         line("synchronous_standby_names", names);
         if self.major().has_failover_slots() {
             line(
@@ -339,28 +345,28 @@ impl Postgres {
                 &slots_before_consumers(inputs),
             );
         }
-        // Read back from the server: which rule this process was given, whatever became of the daemon.
+        // Lets a restarted daemon read back which sync quorum this server was given.
         line("clusterd.rule", &inputs.rule.to_string());
         line("lc_messages", "C");
         text
     }
 
-    /// Removes managed keys from `postgresql.auto.conf`; returns what was there.
+    /// Removes managed parameters from `postgresql.auto.conf` and returns their names.
     pub(super) fn scrub_auto_conf(&self) -> Result<Vec<String>, Error> {
         self.scrub_lines(is_managed_line)
     }
 
-    /// Removes one key from `postgresql.auto.conf`; whether it was there.
+    /// Removes one parameter from `postgresql.auto.conf`. Returns whether it was set.
     pub(super) fn scrub_from_auto_conf(&self, name: &str) -> Result<bool, Error> {
         let removed = self.scrub_lines(|line| name_of(line).as_deref() == Some(name))?;
         Ok(!removed.is_empty())
     }
 
-    fn scrub_lines(&self, is_foreign: impl Fn(&str) -> bool) -> Result<Vec<String>, Error> {
+    fn scrub_lines(&self, should_remove: impl Fn(&str) -> bool) -> Result<Vec<String>, Error> {
         let content = read_auto_conf(&self.options().data_dir)?;
         let (removed, kept): (Vec<&[u8]>, Vec<&[u8]>) = content
             .split_inclusive(|byte| *byte == b'\n')
-            .partition(|line| is_foreign(&String::from_utf8_lossy(line)));
+            .partition(|line| should_remove(&String::from_utf8_lossy(line)));
         if !removed.is_empty() {
             durable_file::write(
                 &self.data_path(AUTO_CONF),
@@ -369,14 +375,14 @@ impl Postgres {
                 self.owner(),
             )?;
         }
-        // Values may hold secrets (a conninfo with a password): only names are told.
+        // Return only names: values may contain secrets, such as a password in a connection string.
         Ok(removed
             .iter()
             .filter_map(|line| name_of(&String::from_utf8_lossy(line)))
             .collect())
     }
 
-    /// Problems of parameters that are ours or are no parameters at all.
+    /// Describes each configured parameter that is managed by clusterd or is otherwise not allowed.
     pub(super) fn refuse_managed(&self, inputs: &ConfigInputs) -> Vec<String> {
         let own = self.options().parameters.iter();
         own.chain(&inputs.parameters)
@@ -389,15 +395,16 @@ impl Postgres {
     }
 }
 
-/// Slots of the standbys that commits count on: no consumer of changes gets ahead of them, so none is ever
-/// ahead of the next primary [M5]. Nobody is waited for while nobody confirms, nor where no consumer comes in.
+/// The value of `synchronized_standby_slots`: the slots of the synchronous standbys. Logical
+/// consumers cannot pass them, and so are never ahead of the next primary. Empty if there are no
+/// synchronous standbys, on a standby, and while clients cannot connect.
 fn slots_before_consumers(inputs: &ConfigInputs) -> String {
     if inputs.gate == Gate::Closed || inputs.upstream.is_some() {
         return String::new();
     }
     let mut members = members_named(&inputs.sync_names);
     if inputs.sync_names == FENCE {
-        members = inputs.members.iter().map(|it| it.member.clone()).collect();
+        members = inputs.members.iter().map(|address| address.member.clone()).collect();
     }
     let names: Vec<String> = members.iter().map(MemberName::slot_name).collect();
     names.join(",")

@@ -1,9 +1,9 @@
-//! The primary's side of who confirms its commits: a rule is given to the server, what the server was
-//! given is read back from it, walsenders are made to take a new value, and a commit is seen waiting.
+//! Synchronous replication on the primary: sets the sync quorum, reads it back, restarts
+//! walsenders, and checks that commits wait.
 //!
-//! Proves nothing by itself: what is in force is judged from a look at the walsenders. The surprise:
-//! for the server `synchronous_standby_names` is in force when its checkpointer has read it, and for a
-//! walsender when that has; a session that shows a value proves neither (hazards A4, X27).
+//! None of this proves that a quorum is in effect; the caller determines that from the walsenders.
+//! `synchronous_standby_names` takes effect for the server when the checkpointer reloads it, and
+//! for each walsender when that process does. The value shown by a session proves neither.
 
 use std::time::Duration;
 
@@ -13,34 +13,38 @@ use tokio::time::{Instant, sleep};
 use super::session::{Session, Text};
 use super::{Error, Postgres, sql};
 
-/// How often the canary is looked at.
+/// How often the canary commit is polled.
 const LOOK: Duration = Duration::from_millis(3);
 
-/// What the running server says of the rule it was given.
+/// The sync quorum that the running server has loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Given {
-    /// The newest rule this process was ever given; 0 = none.
+    /// The newest sync quorum given to this postmaster; 0 if there was none.
     pub rule: RuleId,
-    /// When the postmaster last read its files, or a moment after. Unit: Unix milliseconds.
+    /// When the postmaster last read its configuration files, or slightly later, in Unix
+    /// milliseconds.
     pub loaded_unix_ms: u64,
 }
 
-/// Who sets `synchronous_commit` lower than the mode promises, one a line.
+/// Where `synchronous_commit` is set lower than the replication mode requires, one description per
+/// entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommitOverrides {
-    /// Files, roles, databases and functions: there until somebody changes them.
+    /// Settings of files, roles, databases and functions, which persist until changed.
     pub lasting: Vec<String>,
-    /// Sessions whose last statement did so: caught in the act, others were not.
+    /// Sessions whose latest statement lowered it. Sessions that did so earlier are not detected.
     pub momentary: Vec<String>,
 }
 
 impl Postgres {
-    /// Gives the server a rule: its id and its names in one file, read again in one reload.
+    /// Sets the sync quorum. Its id and its standby names are in one file, so one reload applies
+    /// both.
     ///
     /// # Errors
-    /// [`Error::OldRule`] when a newer one, or the same with other names, was written before.
+    /// [`Error::StaleSyncQuorum`] if a newer quorum was already set, or the same id with other
+    /// names.
     pub async fn set_rule(&self, rule: RuleId, names: &str) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         let mut inputs = self.inputs();
         if inputs.rule > rule || inputs.rule == rule && inputs.sync_names != names {
             return Err(Error::OldRule {
@@ -53,13 +57,14 @@ impl Postgres {
         self.apply_config_in_turn(&inputs).await
     }
 
-    /// Sets the fence: nothing is acknowledged until a rule is set. The rule given stays what it was.
+    /// Sets `synchronous_standby_names` to a name that no standby has, so that no commit is
+    /// acknowledged until a sync quorum is set. The quorum id is unchanged.
     pub async fn set_fence(&self) -> Result<(), Error> {
         self.edit_config(|inputs| inputs.sync_names = super::FENCE.to_owned())
             .await
     }
 
-    /// What the server was given, as a new session inherits it from the postmaster.
+    /// The loaded sync quorum, as a new session inherits it from the postmaster.
     pub async fn rule_given(&self) -> Result<Given, Error> {
         let session = self.new_or_kept_session().await?;
         let limit = self.limits().observe;
@@ -72,8 +77,8 @@ impl Postgres {
         })
     }
 
-    /// Ends the walsenders of these names; their standbys connect again at once, under the newest
-    /// value.
+    /// Terminates the walsenders with these application names. Their standbys reconnect at once,
+    /// and the new walsenders use the current configuration.
     pub async fn end_walsenders(&self, names: &[String]) -> Result<(), Error> {
         let session = self.session().await?;
         session
@@ -82,7 +87,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Ends walsenders that do not hold the slot of the member they are named after; how many it were.
+    /// Terminates those of `pids` that do not hold the slot of the member they are named after.
+    /// Returns how many were terminated.
     pub async fn end_strangers(&self, pids: &[i32]) -> Result<usize, Error> {
         let session = self.session().await?;
         let row = session
@@ -91,8 +97,8 @@ impl Postgres {
         Ok(usize::try_from(row.get::<_, i64>(0)).unwrap_or(0))
     }
 
-    /// A commit of nothing, not waiting for anybody: standbys have something to confirm, and the next
-    /// reply of one lets go whoever waits (hazards A18).
+    /// Commits an empty transaction without waiting. The standbys' replies to it release any
+    /// backend that is still waiting for an acknowledgement.
     pub async fn nudge(&self) -> Result<(), Error> {
         let session = self.session().await?;
         session
@@ -101,10 +107,11 @@ impl Postgres {
         Ok(())
     }
 
-    /// Who sets `synchronous_commit` so that commits do not wait as the mode promises.
+    /// Finds settings of `synchronous_commit` that keep commits from waiting as the replication
+    /// mode requires.
     ///
     /// # Errors
-    /// The server did not answer.
+    /// The server does not respond.
     pub async fn commit_overrides(&self) -> Result<CommitOverrides, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
@@ -119,42 +126,42 @@ impl Postgres {
         Ok(found)
     }
 
-    /// Commits something that waits for its confirmation as a client's commit does, and says whether it
-    /// was seen waiting within `limit`. It is taken back then; nothing of it is in any table.
+    /// Issues a synchronous commit like a client's, and returns whether it was seen waiting for a
+    /// standby within `limit`. The session is then terminated. No table is modified.
     pub async fn canary_waits(&self, limit: Duration) -> Result<bool, Error> {
         let canary = self.connect().await?;
-        let statement = self.limits().observe;
+        let query_limit = self.limits().observe;
         canary
-            .batch(statement, "SET synchronous_commit = on")
+            .batch(query_limit, "SET synchronous_commit = on")
             .await?;
         let pid: i32 = canary
-            .query_one(statement, "SELECT pg_backend_pid()", &[])
+            .query_one(query_limit, "SELECT pg_backend_pid()", &[])
             .await?
             .get(0);
         let commit = canary.query_one(limit, sql::COMMIT_PROBE, &[]);
-        let watch = self.session().await?;
+        let monitor = self.session().await?;
         let seen = tokio::select! {
-            // It came through, or could not be made: nothing waits.
+            // The commit completed or failed, so it is not waiting.
             ended = commit => ended.map(|_| false),
-            waits = sees_waiting(&watch, pid, statement, limit) => waits,
+            waits = sees_waiting(&monitor, pid, query_limit, limit) => waits,
         };
-        // A commit that waits does not notice that its client has gone.
-        watch
-            .query(statement, "SELECT pg_terminate_backend($1)", &[&pid])
+        // A waiting backend does not notice that its client has disconnected.
+        monitor
+            .query(query_limit, "SELECT pg_terminate_backend($1)", &[&pid])
             .await?;
         seen
     }
 }
 
 async fn sees_waiting(
-    watch: &Session,
+    monitor: &Session,
     pid: i32,
-    statement: Duration,
+    query_limit: Duration,
     limit: Duration,
 ) -> Result<bool, Error> {
     let begin = Instant::now();
     while begin.elapsed() < limit {
-        let row = watch.query_one(statement, sql::WAITS_FOR, &[&pid]).await?;
+        let row = monitor.query_one(query_limit, sql::WAITS_FOR, &[&pid]).await?;
         if row.get::<_, Option<String>>(0).as_deref() == Some("SyncRep") {
             return Ok(true);
         }

@@ -22,7 +22,7 @@ pub fn quote_setting(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 
-/// What every connection to another member has in common: where, encryption, how long to wait.
+/// The options common to all connections to another member: address, TLS and timeouts.
 fn base<'a>(
     options: &'a PostgresOptions,
     upstream: &Upstream,
@@ -37,7 +37,7 @@ fn base<'a>(
         ("user", user.to_owned()),
         ("passfile", passfile.display().to_string()),
         ("connect_timeout", "3".to_owned()),
-        // A dead peer must be noticed in seconds, not hours (hazards section 8).
+        // Detect a dead peer within seconds rather than hours.
         ("keepalives_idle", "2".to_owned()),
         ("keepalives_interval", "1".to_owned()),
         ("keepalives_count", "3".to_owned()),
@@ -60,10 +60,10 @@ fn base<'a>(
             pairs.push((key, path.display().to_string()));
         }
     }
-    // libpq takes the last of two.
-    let more = tls.more.iter().filter(|(key, _)| *key != "options");
-    pairs.extend(more.map(|(key, value)| (key.as_str(), value.clone())));
-    // So does the server: configured options override ours one by one.
+    // libpq uses the last occurrence of a key.
+    let extra = tls.more.iter().filter(|(key, _)| *key != "options");
+    pairs.extend(extra.map(|(key, value)| (key.as_str(), value.clone())));
+    // So does the server, so configured options override ours individually.
     let configured = tls.more.get("options").map_or("", String::as_str);
     let settings = format!("{settings} {configured}");
     pairs.push(("options", settings.trim().to_owned()));
@@ -78,8 +78,8 @@ fn join(pairs: &[(&str, String)]) -> String {
     words.join(" ")
 }
 
-/// `primary_conninfo`. The upstream's own name travels as the fall-back application name, which
-/// libpq ignores beside a real one, so that an observer can read back whom it follows.
+/// Builds `primary_conninfo`. The upstream's member name is stored as `fallback_application_name`,
+/// which libpq ignores when `application_name` is set, so that [`follows`] can read it back.
 pub fn streaming(options: &PostgresOptions, upstream: &Upstream) -> String {
     let mut pairs = base(
         options,
@@ -87,7 +87,8 @@ pub fn streaming(options: &PostgresOptions, upstream: &Upstream) -> String {
         &options.replication.name,
         STREAMING_OPTIONS,
     );
-    // Not for WAL: where PostgreSQL looks for logical slots to copy (from 17 on).
+    // Not used for streaming: slot synchronization connects to this database (PostgreSQL 17 and
+    // later).
     pairs.push(("dbname", "postgres".to_owned()));
     pairs.push((
         "application_name",
@@ -104,7 +105,7 @@ pub fn basebackup(options: &PostgresOptions, upstream: &Upstream) -> String {
     join(&pairs)
 }
 
-/// The connection string for questions of the replication protocol.
+/// The connection string for replication protocol commands such as `IDENTIFY_SYSTEM`.
 pub fn asking(options: &PostgresOptions, upstream: &Upstream) -> String {
     let mut pairs = base(options, upstream, &options.replication.name, "");
     pairs.push(("replication", "true".to_owned()));
@@ -120,11 +121,12 @@ pub fn rewind(options: &PostgresOptions, upstream: &Upstream, database: &str) ->
     join(&pairs)
 }
 
-/// Whom a `primary_conninfo` that we generated follows.
+/// Extracts the upstream member and the epoch from a `primary_conninfo` that we generated.
 pub fn follows(conninfo: &str) -> Option<Follows> {
     let value = |key: &str| {
         let start = conninfo.find(&format!("{key}='"))?;
-        // `fallback_application_name` ends like `application_name`: the key must begin a word.
+        // `application_name` is a suffix of `fallback_application_name`, so match only at the start
+        // of a word.
         let start = if start > 0 && conninfo.as_bytes()[start - 1] != b' ' {
             start + 1 + conninfo[start + 1..].find(&format!(" {key}='"))? + 1
         } else {
@@ -148,7 +150,7 @@ fn passfile_line(user: &str, password: &str) -> String {
     format!("*:*:*:{}:{}\n", escape(user), escape(password))
 }
 
-/// The passfile of this member: the roles it uses towards others.
+/// This member's passfile, with the roles that it uses to connect to other members.
 pub fn passfile(options: &PostgresOptions) -> String {
     [&options.replication, &options.rewind]
         .iter()

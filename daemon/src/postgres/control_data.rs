@@ -1,6 +1,6 @@
-//! Reads what `pg_controldata` prints. Not for deciding anything.
+//! Parses the output of `pg_controldata`.
 //!
-//! The surprise: the labels are translated unless the tool runs with `LC_ALL=C`, which `tool` sees to.
+//! The labels are translated unless the tool runs with `LC_ALL=C`, which the `tool` module ensures.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub struct ControlData {
     pub min_recovery_timeline: Option<TimelineId>,
     /// `End-of-backup record required`, or a backup start location: the copy is not consistent yet.
     pub backup_end_required: bool,
-    /// Whether pages carry checksums.
+    /// Whether data checksums are enabled.
     pub has_checksums: bool,
     /// `wal_log_hints setting`.
     pub wal_log_hints: bool,
@@ -36,7 +36,7 @@ pub struct ControlData {
     pub wal_level: String,
     /// `Bytes per WAL segment`.
     pub wal_segment_bytes: u64,
-    /// The values of the primary that recovery refuses to go below.
+    /// The primary's values of [`RECOVERY_PARAMETERS`].
     pub recovery_parameters: BTreeMap<&'static str, u32>,
 }
 
@@ -49,8 +49,7 @@ pub const RECOVERY_PARAMETERS: [(&str, &str); 5] = [
     ("max_locks_per_transaction", "max_locks_per_xact setting"),
 ];
 
-/// What a server has of one of [`RECOVERY_PARAMETERS`] that nobody sets. Source: PostgreSQL's manual, the
-/// same from 13 to 18.
+/// The default of one of [`RECOVERY_PARAMETERS`]. Source: PostgreSQL's manual, versions 13 to 18.
 pub fn recovery_default(name: &str) -> u32 {
     match name {
         "max_connections" => 100,
@@ -77,22 +76,22 @@ impl ControlData {
                     label: label.to_owned(),
                 })
         };
-        let bad = |label: &str| Error::ControlData {
+        let invalid = |label: &str| Error::ControlData {
             label: label.to_owned(),
         };
-        let number = |label: &str| get(label)?.parse::<u64>().map_err(|_| bad(label));
-        let lsn = |label: &str| get(label)?.parse::<Lsn>().map_err(|_| bad(label));
+        let number = |label: &str| get(label)?.parse::<u64>().map_err(|_| invalid(label));
+        let lsn = |label: &str| get(label)?.parse::<Lsn>().map_err(|_| invalid(label));
         let timeline = |label: &str| {
             get(label)?
                 .parse::<u32>()
                 .map(TimelineId)
-                .map_err(|_| bad(label))
+                .map_err(|_| invalid(label))
         };
         let min_timeline = timeline("Min recovery ending loc's timeline")?;
         let backup_start = lsn("Backup start location")?;
         let mut recovery_parameters = BTreeMap::new();
         for (name, label) in RECOVERY_PARAMETERS {
-            let value = get(label)?.parse::<u32>().map_err(|_| bad(label))?;
+            let value = get(label)?.parse::<u32>().map_err(|_| invalid(label))?;
             recovery_parameters.insert(name, value);
         }
         Ok(ControlData {
@@ -113,13 +112,13 @@ impl ControlData {
         })
     }
 
-    /// Whether the last stop was clean.
+    /// Whether the server was shut down cleanly.
     pub fn is_clean(&self) -> bool {
         self.state == "shut down" || self.state == "shut down in recovery"
     }
 
-    /// The part that goes into a report. A copy that was never started (`is_copy`) shows the state of
-    /// its source, and begins in recovery.
+    /// The fields that go into the member's report. A copy that was never started (`is_copy`) shows
+    /// the state of its source, and starts in recovery.
     pub fn stopped(&self, has_signal: bool, is_copy: bool) -> Stopped {
         Stopped {
             clean: self.is_clean(),

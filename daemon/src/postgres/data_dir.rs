@@ -1,7 +1,8 @@
-//! What the data directory says with the server down, and the marks we keep about it.
+//! Inspects the data directory without a running server, and manages marker, signal and timeline
+//! history files.
 //!
-//! The surprise: markers of an unfinished rewind or swap lie outside PGDATA, because those tools
-//! replace what is inside. A directory with a marker is never started (hazards D4).
+//! The markers of an unfinished initdb, rewind or swap are kept outside PGDATA, because those
+//! operations replace its contents. A directory with a marker is never started.
 
 use std::fs;
 use std::io;
@@ -18,35 +19,35 @@ use super::swap::is_nothing;
 use super::version::Major;
 use super::{Error, Postgres, durable_file, lock};
 
-/// What lies in the data directory.
+/// What the data directory contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataDirKind {
-    /// Not there, or nothing in it.
+    /// It is missing or empty.
     Empty,
-    /// A PostgreSQL of our major version.
+    /// A database cluster of our major version.
     Adoptable {
         /// Its major version.
         major: u32,
         /// Its system identifier.
         system_identifier: u64,
     },
-    /// Something we must not start.
+    /// Something that must not be started.
     Unusable {
-        /// What is wrong, for people.
+        /// The problem, as a message for the operator.
         why: String,
-        /// Whether a new clone would cure it.
+        /// Whether a new clone would fix it.
         clone_would_cure: bool,
     },
 }
 
-/// An operation that must not be interrupted unnoticed.
+/// An operation whose interruption must be detected; a marker file exists while it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
-    /// initdb runs, or its result is not yet complete.
+    /// initdb is running, or its result is incomplete.
     Initdb,
-    /// pg_rewind changes the directory.
+    /// pg_rewind is modifying the directory.
     Rewind,
-    /// A finished clone is being put in place.
+    /// A finished clone is being swapped in.
     Swap,
 }
 
@@ -61,17 +62,17 @@ impl Marker {
         }
     }
 
-    /// The operation's name for people.
+    /// The operation's name in messages.
     pub fn word(self) -> &'static str {
         match self {
             Marker::Initdb => "initdb",
             Marker::Rewind => "rewind",
-            Marker::Swap => "swap of a clone",
+            Marker::Swap => "clone swap",
         }
     }
 }
 
-/// Which writing of a file it was.
+/// Identifies one version of a file's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Written {
     inode: u64,
@@ -87,8 +88,8 @@ impl Written {
         })
     }
 
-    /// Times of files are as coarse as the kernel's tick: what was written a moment ago may be written
-    /// again with the same time.
+    /// Whether any later write will get a different modification time. File times are only as
+    /// precise as the kernel tick.
     fn is_settled(&self) -> bool {
         self.at.elapsed().is_ok_and(|age| age > TICK)
     }
@@ -97,7 +98,7 @@ impl Written {
 /// Longer than the slowest tick of a Linux kernel (`CONFIG_HZ=100`).
 const TICK: Duration = Duration::from_millis(20);
 
-/// The name of the file that makes every start a standby start.
+/// The file that makes the server start as a standby.
 pub const STANDBY_SIGNAL: &str = "standby.signal";
 
 impl Postgres {
@@ -106,7 +107,7 @@ impl Postgres {
         self.options().data_dir.join(name)
     }
 
-    /// What lies in the data directory. Opens nothing but small files.
+    /// Classifies the data directory. Reads only small files.
     pub async fn data_dir_kind(&self) -> Result<DataDirKind, Error> {
         match self.kind_by_files()? {
             Some(kind) => Ok(kind),
@@ -114,10 +115,11 @@ impl Postgres {
         }
     }
 
-    /// The part of the answer that needs no program; none: it depends on the control file.
+    /// Classifies the directory without running a tool. `None` if the result depends on the control
+    /// file.
     pub(super) fn kind_by_files(&self) -> Result<Option<DataDirKind>, Error> {
         if let Some(marker) = self.any_marker() {
-            let why = format!("an interrupted {} was found", marker.word());
+            let why = format!("an earlier {} was interrupted", marker.word());
             return Ok(Some(unusable(why, true)));
         }
         let data_dir = &self.options().data_dir;
@@ -137,15 +139,15 @@ impl Postgres {
         Ok(self.wrong_version()?.map(|why| unusable(why, false)))
     }
 
-    /// Why these programs cannot work on what lies there, by its version; none: they can.
+    /// Why the directory's version does not match the configured binaries, if it does not.
     pub(super) fn wrong_version(&self) -> Result<Option<String>, Error> {
         let Some(text) = durable_file::read(&self.data_path("PG_VERSION"))? else {
-            return Ok(Some("it holds files, but no PG_VERSION".to_owned()));
+            return Ok(Some("the directory is not empty but has no PG_VERSION file".to_owned()));
         };
         let own = self.major();
         let found = text.trim();
         let is_wrong = Major::parse(&text) != Some(own);
-        Ok(is_wrong.then(|| format!("it is of major version {found}, the programs are of {own}")))
+        Ok(is_wrong.then(|| format!("the data has major version {found}, but the binaries have version {own}")))
     }
 
     pub(super) fn kind_by_control(&self, control: &Result<ControlData, Error>) -> DataDirKind {
@@ -154,43 +156,44 @@ impl Postgres {
                 major: self.major().0,
                 system_identifier: control.system_identifier,
             },
-            Err(error) => unusable(format!("its control file cannot be read: {error}"), true),
+            Err(error) => unusable(error.to_string(), true),
         }
     }
 
-    /// The control file, as `pg_controldata` reads it. The program is not run again while the file is
-    /// the one it has read: in a hand-over everybody waits for it.
+    /// The control file, as parsed from `pg_controldata`. The result is cached until the file
+    /// changes, because this call is on the critical path of a switchover.
     pub async fn control_data(&self) -> Result<ControlData, Error> {
         let postgres = self.clone();
-        let known = tokio::task::spawn_blocking(move || postgres.known_control_data());
-        let written = match known.await {
-            Ok(Ok(known)) => return Ok(known),
-            Ok(Err(written)) => written,
+        let cached = tokio::task::spawn_blocking(move || postgres.known_control_data());
+        let version = match cached.await {
+            Ok(Ok(cached)) => return Ok(cached),
+            Ok(Err(version)) => version,
             Err(_) => None,
         };
         let control = self.control_data_in(&self.options().data_dir).await;
-        let settled = written.filter(Written::is_settled);
+        let settled = version.filter(Written::is_settled);
         *lock(&self.inner.control) = settled.zip(control.as_ref().ok().cloned());
         control
     }
 
-    /// What was read last, if nobody has written the file since; else what the file is now.
+    /// The cached control data if the file is unchanged, otherwise the file's current version.
     pub(super) fn known_control_data(&self) -> Result<ControlData, Option<Written>> {
-        let written = Written::of(&self.data_path("global/pg_control"));
+        let version = Written::of(&self.data_path("global/pg_control"));
         match &*lock(&self.inner.control) {
-            Some((read, known)) if Some(read) == written.as_ref() => Ok(known.clone()),
-            Some(_) | None => Err(written),
+            Some((read, cached)) if Some(read) == version.as_ref() => Ok(cached.clone()),
+            Some(_) | None => Err(version),
         }
     }
 
-    /// Reads the control file before it is needed, and so late after a checkpoint that it can be remembered.
+    /// Fills the cache ahead of time. Waits one tick first, so that a file just written by a
+    /// checkpoint can be cached.
     pub async fn remember_control_data(&self) -> Result<(), Error> {
         tokio::time::sleep(TICK).await;
         self.control_data().await.map(drop)
     }
 
-    /// What `pg_controldata` prints, for people, without the nonce by which a client could tell
-    /// whether a role exists.
+    /// The output of `pg_controldata` for display. Omits the mock authentication nonce, with which
+    /// a client could find out whether a role exists.
     pub async fn control_data_text(&self) -> Result<String, Error> {
         let data_dir = self.options().data_dir.display().to_string();
         let output = self
@@ -213,18 +216,18 @@ impl Postgres {
                 label: output.stderr.trim().to_owned(),
             });
         }
-        // A torn control file is printed with a warning, not refused.
+        // `pg_controldata` only warns about a torn control file.
         if output.stdout.contains("WARNING") || output.stderr.contains("WARNING") {
             return Err(Error::ControlData {
-                label: "a control file with a valid checksum".into(),
+                label: "CRC checksum".into(),
             });
         }
         ControlData::parse(&output.stdout)
     }
 
-    /// Whether an operation was begun and not ended.
+    /// Whether the operation was started and has not finished.
     pub fn has_marker(&self, marker: Marker) -> bool {
-        // Anything but a clear "not there" counts as there.
+        // Any error other than "not found" counts as present.
         !matches!(
             self.state_path(marker.file()).symlink_metadata(),
             Err(error) if error.kind() == io::ErrorKind::NotFound
@@ -238,10 +241,10 @@ impl Postgres {
             .find(|marker| self.has_marker(*marker))
     }
 
-    pub(super) fn set_marker(&self, marker: Marker, about: &str) -> Result<(), Error> {
+    pub(super) fn set_marker(&self, marker: Marker, content: &str) -> Result<(), Error> {
         durable_file::write(
             &self.state_path(marker.file()),
-            about.as_bytes(),
+            content.as_bytes(),
             0o600,
             self.owner(),
         )
@@ -256,8 +259,8 @@ impl Postgres {
         self.data_path(STANDBY_SIGNAL).is_file()
     }
 
-    /// Puts `standby.signal` in place, durably; also under a running primary, where it is ignored
-    /// until the next start (hazards C8).
+    /// Durably creates `standby.signal`. A running primary ignores the file, and comes up read-only
+    /// at its next start.
     pub fn put_standby_signal(&self) -> Result<(), Error> {
         if mutants::is_on(Mutant::SignalNotPutBack) && self.data_path("postmaster.pid").exists() {
             return Ok(());
@@ -288,7 +291,7 @@ impl Postgres {
         Ok(found)
     }
 
-    /// Removes placeholder histories; one that is left over makes the next start fail (hazards X20).
+    /// Removes placeholder history files. A leftover one makes the next start fail.
     pub(super) fn remove_placeholders(&self) -> Result<Vec<TimelineId>, Error> {
         let mut removed = Vec::new();
         for (timeline, text) in self.histories()? {
@@ -300,10 +303,12 @@ impl Postgres {
         Ok(removed)
     }
 
-    /// Makes a start find the newest timeline there is: PostgreSQL counts up from its last checkpoint's to the
-    /// first number without a history file. Numbers that were granted in vain need a placeholder, or recovery
-    /// ends on an old timeline, with WAL of newer ones beside it. One above the newest real timeline would be
-    /// taken for that, and the start would fail (hazards X20).
+    /// Adjusts the placeholder history files so that recovery finds the newest real timeline.
+    ///
+    /// PostgreSQL counts up from the last checkpoint's timeline to the first number without a
+    /// history file. Numbers that were allocated but never used need a placeholder, or recovery
+    /// would end on an old timeline although newer WAL exists. A placeholder above the newest real
+    /// timeline would be taken as the recovery target, and the start would fail.
     pub(super) fn settle_placeholders(&self, checkpointed: TimelineId) -> Result<(), Error> {
         let known = self.histories()?;
         let is_real = |(_, text): &&(TimelineId, String)| !is_placeholder(text);
@@ -311,7 +316,7 @@ impl Postgres {
         let newest = newest.map_or(checkpointed, |(newest, _)| *newest);
         let path = |timeline: TimelineId| self.data_path("pg_wal").join(timeline.history_file());
         for (timeline, _) in known.iter().filter(|(timeline, _)| *timeline > newest) {
-            tracing::warn!(%timeline, "left-over placeholder history removed before the start");
+            tracing::warn!(%timeline, "removing leftover placeholder history file before starting PostgreSQL");
             durable_file::remove(&path(*timeline))?;
         }
         let is_known = |number: &u32| known.iter().any(|(timeline, _)| timeline.0 == *number);
@@ -327,12 +332,12 @@ impl Postgres {
         Ok(())
     }
 
-    /// Where a timeline began, from its history file.
+    /// The LSN at which a timeline forked from its parent, according to its history file.
     pub fn fork_of(&self, timeline: TimelineId) -> Result<Option<Lsn>, Error> {
         Ok(self.history_of(timeline)?.last().map(|line| line.end))
     }
 
-    /// The ancestors of a timeline, oldest first; nothing without a history file.
+    /// The ancestors of a timeline, oldest first. Empty if it has no history file.
     pub(super) fn history_of(&self, timeline: TimelineId) -> Result<Vec<HistoryLine>, Error> {
         let path = self.data_path("pg_wal").join(timeline.history_file());
         let text = durable_file::read_lossy(&path)?;
@@ -341,10 +346,10 @@ impl Postgres {
             .unwrap_or_default())
     }
 
-    /// The timeline that the byte before `end` was written on, going by the files in `pg_wal`.
+    /// The timeline on which the byte before `end` was written, according to the files in `pg_wal`.
     ///
-    /// A later timeline is believed only when a segment of it exists at that place *and* its
-    /// history begins before `end`: a diverged server may hold histories it never followed (D12).
+    /// A later timeline counts only if it has a segment at that position *and* forked before `end`:
+    /// a diverged server may have history files of timelines that it never followed.
     pub(super) fn timeline_on_disk(&self, end: Lsn, segment_bytes: u64) -> Option<TimelineId> {
         let names: Vec<String> = fs::read_dir(self.data_path("pg_wal"))
             .ok()?
@@ -375,8 +380,8 @@ impl Postgres {
 /// The last 16 digits of the name of the segment that holds `lsn`.
 pub(super) fn segment_suffix(lsn: Lsn, segment_bytes: u64) -> String {
     let number = lsn.0 / segment_bytes;
-    let per_id = 0x1_0000_0000 / segment_bytes;
-    format!("{:08X}{:08X}", number / per_id, number % per_id)
+    let segments_per_log_id = 0x1_0000_0000 / segment_bytes;
+    format!("{:08X}{:08X}", number / segments_per_log_id, number % segments_per_log_id)
 }
 
 /// Whether a history file is one of our placeholders: a fork at `0/0`, which PostgreSQL never writes.
@@ -401,7 +406,8 @@ fn unusable(why: String, clone_would_cure: bool) -> DataDirKind {
     }
 }
 
-/// Bytes of all files under a directory, following no links out of it; what vanishes is left out.
+/// The total size of the files under a directory. Does not follow symbolic links, and ignores files
+/// that disappear.
 pub(super) fn bytes_under(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else {
         return 0;

@@ -1,7 +1,8 @@
 //! Chooses the database for the daemon's sessions, pg_rewind and slot synchronization.
 //!
 //! That is `postgres`, or `clusterd`, which the primary creates if `postgres` is dropped or closed.
-//! Other databases serve only as a bridge: a session prevents copying or dropping its database.
+//! Other databases are used only temporarily, because a session prevents copying or dropping its
+//! database.
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ const CREATE_AFTER: Duration = Duration::from_secs(3);
 /// Copying the template can take a checkpoint.
 const CREATE_LIMIT: Duration = Duration::from_secs(300);
 
-/// The best few databases. A connection limit below 10 may leave no room for the members' roles;
-/// -2 marks an interrupted DROP DATABASE.
+/// The preferred usable databases. A connection limit below 10 may leave no connections for the
+/// members' roles; -2 marks an interrupted DROP DATABASE.
 const USABLE: &str = "\
 SELECT datname::text FROM pg_database \
 WHERE datallowconn AND datconnlimit <> -2 AND (datname <> 'postgres' OR datconnlimit NOT BETWEEN 0 AND 9) \
@@ -120,7 +121,7 @@ impl Postgres {
     /// Moves the daemon's session if its database is closed or needed by a user's command.
     ///
     /// # Errors
-    /// The server did not answer.
+    /// The server does not respond.
     pub async fn review_databases(&self) -> Result<(), Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
@@ -147,7 +148,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// On a primary: creates the database `clusterd` if [`Postgres::review_databases`] found it necessary.
+    /// On a primary, creates the database `clusterd` if [`Postgres::review_databases`] found it
+    /// necessary.
     ///
     /// # Errors
     /// The server could not create it.

@@ -1,8 +1,8 @@
-//! Stops following: nobody is asked for WAL any more, and the process that received it is gone.
+//! Detaches a standby from all WAL sources and waits until its WAL receiver has exited.
 //!
-//! The surprise: clearing `primary_conninfo` ends no receiver. The startup process does that when it
-//! wants more WAL, and one that is held back (a pause, an apply delay, a conflict with a query) does
-//! not want any: its receiver goes on confirming for as long as it is held (hazards B1, B2).
+//! Clearing `primary_conninfo` does not stop the receiver by itself. The startup process stops it
+//! when it next needs WAL, which never happens while replay is blocked by a pause, an apply delay
+//! or a recovery conflict. Until then the receiver keeps acknowledging WAL.
 
 use std::time::Duration;
 
@@ -14,19 +14,20 @@ use super::options::ConfigInputs;
 use super::supervisor::ServerProcess;
 use super::{Error, Postgres, processes, sql};
 
-/// How often a wait looks again.
+/// The polling interval.
 const STEP: Duration = Duration::from_millis(4);
 
-/// A startup process that has not ended the receiver within this time is blocked or has a backlog.
+/// A startup process that has not stopped the receiver within this time is blocked or has a
+/// backlog.
 const RECEIVER_GRACE: Duration = Duration::from_millis(50);
 
 impl Postgres {
-    /// Stops following: clears conninfo and restore_command, and waits until no walreceiver process
-    /// exists and the startup process has gone round its loop under the new configuration.
+    /// Clears `primary_conninfo` and `restore_command`, then waits until no WAL receiver exists and
+    /// the startup process has looped once under the new configuration.
     ///
-    /// Afterwards `observe` says when the end of WAL is proven (hazards B1 to B5).
+    /// Afterwards, [`Postgres::observe`] reports when the end of WAL is established.
     pub async fn detach(&self, limit: Duration) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         let inputs = ConfigInputs {
             upstream: None,
             restore_command: None,
@@ -37,43 +38,45 @@ impl Postgres {
             return Ok(());
         }
         let ServerProcess::Running { pid, .. } = self.process().await? else {
-            return Ok(()); // a stopped server is detached by its files
+            return Ok(()); // for a stopped server, writing the files is enough
         };
         let before = processes::startup_turns(pid);
         let begin = Instant::now();
         let mut has_sql = true;
         loop {
-            // The postmaster may not have signalled it yet, and a blocked one wakes only for signals.
+            // The postmaster may not have signalled it yet, and a blocked startup process wakes
+            // only for signals.
             if let Some((startup, _)) = processes::startup_turns(pid) {
                 processes::signal(startup, Signal::SIGHUP);
             }
-            // Once the startup process is in its retry wait after the reload, the next thing it
-            // does is to read the new configuration; it cannot ask for a receiver before that.
-            // Where it waits for something else (apply delay, conflict), two sleeps prove the same.
-            let turned = match (before, processes::startup_turns(pid)) {
-                (Some((was, before)), Some((is, now))) => was != is || now >= before + 2,
+            // A startup process that is in its retry wait after the reload reads the new
+            // configuration before it can request a receiver. If it waits for something else (apply
+            // delay, conflict), two further sleeps prove the same.
+            let has_looped = match (before, processes::startup_turns(pid)) {
+                (Some((old_pid, before)), Some((new_pid, now))) => old_pid != new_pid || now >= before + 2,
                 _ => false,
             };
-            let mut asks_nobody = turned;
-            if !turned && has_sql {
+            let mut has_reloaded = has_looped;
+            if !has_looped && has_sql {
                 let retries = self.startup_retries().await;
                 has_sql = !retries.as_ref().is_err_and(Error::is_refusal);
-                asks_nobody = retries.unwrap_or(false);
+                has_reloaded = retries.unwrap_or(false);
             }
             match processes::receiver(pid) {
-                None if asks_nobody => {
+                None if has_reloaded => {
                     self.note_upstream_loaded(pid);
                     return Ok(());
                 }
-                // The startup process reads the new configuration before it starts another one.
-                Some(receiver) if turned && begin.elapsed() > RECEIVER_GRACE => {
+                // The startup process reads the new configuration before it starts another
+                // receiver.
+                Some(receiver) if has_looped && begin.elapsed() > RECEIVER_GRACE => {
                     processes::signal(receiver, Signal::SIGTERM);
                 }
                 None | Some(_) => {}
             }
             if begin.elapsed() > limit {
                 return Err(Error::TimedOut {
-                    what: "waiting for the walreceiver to end",
+                    what: "waiting for the WAL receiver to exit",
                     limit,
                 });
             }
@@ -81,8 +84,8 @@ impl Postgres {
         }
     }
 
-    /// Before a hand-over to this standby: whom everybody will wait for runs before others. They stay so until they
-    /// end, also when it is called off.
+    /// Raises the CPU priority of the WAL receiver and the startup process before a switchover to
+    /// this standby. They keep it until they exit, even if the switchover is cancelled.
     pub async fn hasten_replay(&self) -> Result<(), Error> {
         let ServerProcess::Running { pid, .. } = self.process().await? else {
             return Ok(());
@@ -94,7 +97,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// Whether the startup process has run out of WAL and waits to try again.
+    /// Whether the startup process has run out of WAL and is waiting to retry.
     async fn startup_retries(&self) -> Result<bool, Error> {
         let session = self.session().await?;
         let row = session

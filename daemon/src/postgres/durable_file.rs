@@ -1,7 +1,7 @@
-//! Files that must survive a power cut, owned by PostgreSQL's user even when the daemon is root.
+//! Crash-safe file operations. Files belong to PostgreSQL's user even when the daemon runs as root.
 //!
-//! Every write is: temporary file, fsync, rename, fsync of the directory. The exception is
-//! [`replace`], for files that every start writes anew.
+//! A write creates a temporary file, fsyncs it, renames it and fsyncs the directory. [`replace`]
+//! skips the fsyncs, for files that every start regenerates.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -12,19 +12,20 @@ use nix::unistd::{Gid, Uid, User, chown};
 
 use super::Error;
 
-/// Who owns what PostgreSQL must be able to read and remove.
+/// The operating system user that owns PostgreSQL's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// The user.
+    /// The user id.
     pub uid: u32,
-    /// Its group.
+    /// The primary group id.
     pub gid: u32,
-    /// Whether we are somebody else and must hand files over.
+    /// Whether the daemon runs as another user, and must chown files and switch user for child
+    /// processes.
     pub hand_over: bool,
 }
 
 impl Owner {
-    /// Looks the user up; only root can work for another user than itself.
+    /// Looks up a user. Fails if it is not the current user, unless the process runs as root.
     pub fn look_up(name: &str) -> Result<Owner, Error> {
         let user = User::from_name(name)
             .ok()
@@ -32,8 +33,8 @@ impl Owner {
             .ok_or_else(|| Error::NoSuchUser {
                 name: name.to_owned(),
             })?;
-        let me = nix::unistd::geteuid();
-        if !me.is_root() && me != user.uid {
+        let current_user = nix::unistd::geteuid();
+        if !current_user.is_root() && current_user != user.uid {
             return Err(Error::WrongUser {
                 name: name.to_owned(),
             });
@@ -41,11 +42,11 @@ impl Owner {
         Ok(Owner {
             uid: user.uid.as_raw(),
             gid: user.gid.as_raw(),
-            hand_over: me != user.uid,
+            hand_over: current_user != user.uid,
         })
     }
 
-    /// Gives a path to the owner.
+    /// Changes the owner of `path` to this user, if the daemon runs as another one.
     pub fn take(&self, path: &Path) -> io::Result<()> {
         if self.hand_over {
             chown(
@@ -74,8 +75,8 @@ pub fn write(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(),
     attempt().map_err(|source| could_not_write(path, source))
 }
 
-/// Replaces a file's content at once for every reader, but not durably; a file that has this content,
-/// mode and owner already is left alone.
+/// Replaces a file's content atomically but not durably. Does nothing if the content, mode and
+/// owner already match.
 pub fn replace(path: &Path, content: &[u8], mode: u32, owner: Owner) -> Result<(), Error> {
     let attempt = || -> io::Result<()> {
         if is_as_wanted(path, content, mode, owner) {
@@ -104,7 +105,7 @@ fn fill_temporary(
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
-    // A left-over could have other permissions; a password must never be readable in between.
+    // A leftover file could have looser permissions, which would briefly expose a password.
     remove_if_there(&temporary)?;
     let mut file = OpenOptions::new()
         .write(true)
@@ -124,7 +125,7 @@ fn could_not_write(path: &Path, source: io::Error) -> Error {
     }
 }
 
-/// Removes a file durably; a file that is not there is as good.
+/// Removes a file durably. A missing file is not an error.
 pub fn remove(path: &Path) -> Result<(), Error> {
     let attempt = || -> io::Result<()> {
         if remove_if_there(path)?
@@ -141,7 +142,7 @@ pub fn remove(path: &Path) -> Result<(), Error> {
     })
 }
 
-/// Makes a directory, private to the owner, with its parents.
+/// Creates a directory with mode 0700, and its parents, unless it exists.
 pub fn make_directory(path: &Path, owner: Owner) -> Result<(), Error> {
     let attempt = || -> io::Result<()> {
         if !path.is_dir() {
@@ -153,13 +154,13 @@ pub fn make_directory(path: &Path, owner: Owner) -> Result<(), Error> {
         Ok(())
     };
     attempt().map_err(|source| Error::File {
-        verb: "make directory",
+        verb: "create directory",
         path: path.to_owned(),
         source,
     })
 }
 
-/// Reads a small file; none when it is not there.
+/// Reads a small file. `None` if it does not exist.
 pub fn read(path: &Path) -> Result<Option<String>, Error> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),

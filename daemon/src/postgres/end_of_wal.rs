@@ -53,11 +53,11 @@ impl Postgres {
 
 async fn read_end(segments: Segments, from: Lsn) -> Result<Option<Lsn>, Error> {
     let reading = tokio::task::spawn_blocking(move || wal_reader::end_of_wal(&segments, from));
-    let why = match tokio::time::timeout(LIMIT, reading).await {
+    let message = match tokio::time::timeout(LIMIT, reading).await {
         Ok(Ok(Ok(end))) => return Ok(end),
         Ok(Ok(Err(error))) => error.to_string(),
         Ok(Err(error)) => error.to_string(),
         Err(_elapsed) => format!("reading took longer than {} s", LIMIT.as_secs()),
     };
-    Err(Error::EndOfWal { from, why })
+    Err(Error::EndOfWal { from, why: message })
 }

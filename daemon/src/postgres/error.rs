@@ -1,4 +1,4 @@
-//! What can go wrong with this member's server.
+//! Errors of operations on this member's PostgreSQL server.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,206 +7,207 @@ use cluster_core::model::{Lsn, TimelineId};
 
 use super::{Marker, SupervisorError, ToolExit};
 
-/// What could not be done, and so what the caller may do instead.
+/// A failed operation on the server. The variant tells the caller how it can recover.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The operating system does not know the configured user.
-    #[error("the operating system has no user `{name}`")]
+    /// The configured operating system user does not exist.
+    #[error("operating system user `{name}` does not exist")]
     NoSuchUser {
-        /// The name.
+        /// The configured user.
         name: String,
     },
-    /// We are neither root nor the configured user.
-    #[error("PostgreSQL is to run as `{name}`, and this process is neither root nor that user")]
+    /// The daemon runs neither as root nor as the configured user.
+    #[error("cannot run PostgreSQL as `{name}`: clusterd must run as that user or as root")]
     WrongUser {
         /// The configured user.
         name: String,
     },
-    /// The programs are too old or are no PostgreSQL.
-    #[error("unsupported PostgreSQL: `{found}` (13 or newer is needed)")]
+    /// The binaries are too old, or are not PostgreSQL's.
+    #[error("unsupported PostgreSQL version `{found}` (13 or newer is required)")]
     UnsupportedVersion {
-        /// What `postgres --version` said.
+        /// The output of `postgres --version`.
         found: String,
     },
     /// A file operation failed.
     #[error("could not {verb} {path}")]
     File {
-        /// What was tried.
+        /// The operation.
         verb: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// How it failed.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// The control file lacks something or cannot be read.
-    #[error("could not read the control file: missing or bad: {label}")]
+    /// The control file is incomplete or unreadable.
+    #[error("could not read the control file: missing or invalid: {label}")]
     ControlData {
-        /// The label, or what the tool said.
+        /// The field's label, or the error output of `pg_controldata`.
         label: String,
     },
-    /// A program could not be started.
+    /// A tool could not be started.
     #[error("could not run {tool}")]
     RunTool {
-        /// Its name.
+        /// The tool's name.
         tool: String,
-        /// How it failed.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// A program ended with an error.
-    #[error("{tool} failed ({exit:?}): {said}")]
+    /// A tool exited with an error.
+    #[error("{tool} failed ({exit}): {output}")]
     ToolFailed {
-        /// Its name.
+        /// The tool's name.
         tool: String,
-        /// How it ended.
+        /// Its exit status.
         exit: ToolExit,
-        /// The end of its output.
-        said: String,
+        /// The last lines of its output.
+        output: String,
     },
-    /// A program did not end in time.
-    #[error("{tool} did not end within {limit:?}")]
+    /// A tool did not finish in time.
+    #[error("{tool} did not finish within {limit:?}")]
     ToolTimedOut {
-        /// Its name.
+        /// The tool's name.
         tool: String,
-        /// The limit.
+        /// The timeout.
         limit: Duration,
     },
-    /// The guard refused or cannot be reached.
-    #[error("the guard did not do it: {0}")]
+    /// The guard rejected a request or is unreachable.
+    #[error("request to clusterd-guard failed: {0}")]
     Supervisor(#[from] SupervisorError),
-    /// A statement failed.
-    #[error("could not run a statement")]
+    /// A connection attempt or an SQL statement failed.
+    #[error("could not run an SQL statement")]
     Sql {
-        /// How it failed.
+        /// The cause.
         #[source]
         source: Box<tokio_postgres::Error>,
     },
-    /// A statement or a connection took too long.
-    #[error("the server did not answer within {limit:?}")]
+    /// A connection attempt or an SQL statement timed out.
+    #[error("the server did not respond within {limit:?}")]
     SqlTimedOut {
-        /// The limit.
+        /// The timeout.
         limit: Duration,
     },
     /// A new session is stuck behind a lock.
     #[error("new sessions are waiting for a lock on a system catalog or database")]
     LoginBlocked,
-    /// A statement returned nothing where one row was certain.
-    #[error("a statement returned no row")]
+    /// A statement that must return one row returned none.
+    #[error("an SQL statement unexpectedly returned no rows")]
     NoRow,
-    /// The server runs, and this needs it stopped.
+    /// The operation requires a stopped server.
     #[error("the server is running")]
     IsRunning,
-    /// The server does not run, and this needs it.
+    /// The operation requires a running server.
     #[error("the server is not running: {why}")]
     NotRunning {
-        /// In words.
+        /// The reason.
         why: String,
     },
-    /// The data directory is not empty, and this needs it empty.
+    /// The operation requires an empty data directory.
     #[error("the data directory is not empty")]
     NotEmpty,
     /// The data directory must not be started.
     #[error("the data directory cannot be used: {why}")]
     Unusable {
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// Something unfinished was found.
-    #[error("an interrupted {} was found; only a new clone cures it", marker.word())]
+    /// The data directory has the marker of an interrupted operation.
+    #[error("an earlier {} was interrupted; the data directory must be cloned again", marker.word())]
     Unfinished {
-        /// What.
+        /// The interrupted operation.
         marker: Marker,
     },
-    /// A rule that is not newer than the newest one written here.
-    #[error("rule {asked} was asked for, rule {newest} was given already")]
+    /// The sync quorum is not newer than the last one set on this server.
+    #[error("cannot set sync quorum {asked}: sync quorum {newest} is already set")]
     OldRule {
-        /// The one refused.
+        /// The rejected quorum.
         asked: cluster_core::model::RuleId,
-        /// The newest.
+        /// The newest quorum that was set.
         newest: cluster_core::model::RuleId,
     },
-    /// Parameters that would not be accepted; every problem.
-    #[error("bad parameters: {}", problems.join("; "))]
+    /// One or more parameters are invalid.
+    #[error("invalid parameters: {}", problems.join("; "))]
     Parameters {
-        /// Each with its name.
+        /// All problems, each with the parameter's name.
         problems: Vec<String>,
     },
-    /// A wait of ours came to its limit.
+    /// A wait timed out.
     #[error("{what} took longer than {limit:?}")]
     TimedOut {
-        /// For what.
+        /// The operation.
         what: &'static str,
-        /// The limit.
+        /// The timeout.
         limit: Duration,
     },
-    /// The timeline asked for is already taken, or lies behind.
+    /// The requested timeline is already in use, or is not newer than the server's.
     #[error("cannot promote onto timeline {wanted}: {why}")]
     TimelineTaken {
-        /// The timeline asked for.
+        /// The requested timeline.
         wanted: TimelineId,
-        /// Why not.
+        /// The reason.
         why: String,
     },
-    /// It promoted, but onto another timeline; it was killed.
+    /// The server was promoted onto an unexpected timeline, and has been killed.
     #[error("promoted onto timeline {found} instead of {wanted}; the server was killed")]
     WrongTimeline {
-        /// The timeline asked for.
+        /// The requested timeline.
         wanted: TimelineId,
-        /// The one found.
+        /// The actual timeline.
         found: TimelineId,
     },
-    /// It still follows somebody, so it may not be promoted.
-    #[error("it is not sealed: {why}")]
+    /// The server is not a standby detached from all WAL sources, so it must not be promoted.
+    #[error("the server is not sealed (detached from all WAL sources): {why}")]
     NotSealed {
-        /// In words.
+        /// The reason.
         why: String,
     },
-    /// A rewind cannot help: only a clone can.
-    #[error("a rewind is not possible, a clone is needed: {why}")]
+    /// pg_rewind cannot repair the directory; it must be cloned.
+    #[error("cannot rewind the data directory, so it must be cloned: {why}")]
     NeedsClone {
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// The source of a copy could not be reached; nothing was changed.
-    #[error("could not reach the source: {why}")]
+    /// The source of a clone or rewind is unreachable. Nothing was changed.
+    #[error("could not connect to the source server: {why}")]
     SourceUnreachable {
-        /// What the tool said.
+        /// The tool's error output.
         why: String,
     },
-    /// The source of a copy is another database; nothing was changed.
+    /// The source of a clone has another system identifier. Nothing was changed.
     #[error(
-        "the source is database system {found}, not this cluster's {wanted}: nothing was copied"
+        "the source server has system identifier {found}, but this cluster has {wanted}; \
+         nothing was copied"
     )]
     WrongDatabase {
-        /// What the source says.
+        /// The source's system identifier.
         found: u64,
-        /// The cluster's.
+        /// The cluster's system identifier.
         wanted: u64,
     },
-    /// The source was granted another epoch while the copy was made.
+    /// The source was promoted in a newer epoch during the clone.
     #[error(
-        "the copy is on timeline {found}, not {wanted}: its source serves another epoch by now; \
-         nothing was changed"
+        "the clone is on timeline {found} instead of {wanted}: its source has moved to \
+         another epoch; nothing was changed"
     )]
     CopyOfAnotherTimeline {
-        /// What the copy says.
+        /// The clone's timeline.
         found: TimelineId,
-        /// The epoch's.
+        /// The timeline of the expected epoch.
         wanted: TimelineId,
     },
-    /// A finished copy did not pass its check; nothing was changed.
-    #[error("the copy is not good: {why}")]
+    /// A finished copy failed verification. Nothing was changed.
+    #[error("the copy is invalid: {why}")]
     BadCopy {
-        /// What the check said.
+        /// The verification error.
         why: String,
     },
     /// The volume is too small.
-    #[error("no room: needs {needs_bytes} bytes, has {has_bytes}")]
+    #[error("not enough disk space: {needs_bytes} bytes needed, {has_bytes} available")]
     NoRoom {
-        /// Estimated need.
+        /// The estimated space needed.
         needs_bytes: u64,
-        /// Free now.
+        /// The space available.
         has_bytes: u64,
     },
     /// WAL could not be read from `from`.
@@ -214,21 +215,21 @@ pub enum Error {
     EndOfWal {
         /// Where reading began.
         from: Lsn,
-        /// What the tool said.
+        /// The WAL reader's error.
         why: String,
     },
-    /// A volume or a commit did not answer its probe.
+    /// A health probe of a volume or of a commit failed.
     #[error("the {what} probe failed: {why}")]
     Probe {
-        /// Which.
+        /// The probe's name.
         what: &'static str,
-        /// How.
+        /// The reason.
         why: String,
     },
 }
 
 impl Error {
-    /// The server's own words, where it has said something.
+    /// The server's error message if it sent one, otherwise this error's text.
     pub(super) fn said(&self) -> String {
         match self {
             Error::Sql { source } => source

@@ -1,8 +1,8 @@
-//! The first data of a cluster where an operator has more to say about it: a program of theirs makes it in
-//! the place of initdb, and SQL and a program of theirs go over it before clients come in.
+//! Custom bootstrap: a command or a restore instead of initdb, and SQL files and a hook that run
+//! before clients connect.
 //!
-//! What is still to be done is kept as a comment on the role that standbys stream with: it lies in the data
-//! itself, so whoever is promoted in the middle of it knows, and takes it up again from the beginning.
+//! Pending post-bootstrap steps are recorded as a comment on the replication role. The comment is
+//! replicated, so a member that is promoted midway sees it and runs the steps again from the start.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,28 +12,31 @@ use super::conninfo::{quote_identifier, quote_literal};
 use super::swap::remove_tree;
 use super::{Error, Postgres, durable_file, tablespaces};
 
-/// The comment while something is to be done.
+/// The role comment while post-bootstrap steps are pending. It is stored in the database and
+/// compared, so it must not change.
 const PENDING: &str = "clusterd: what [bootstrap] asks for has not been done to its end";
-/// Below the façade's own directory: this member has made the first data, and nobody has been told yet.
+/// A file in the state directory: this member created the data, and the post-bootstrap steps have
+/// not finished.
 const MADE: &str = "first-data-made";
 
-/// What a new cluster's data is made of, beside locale, encoding and segment size. Programs and files are of the
-/// member's own config file.
+/// How a new cluster's data is created, apart from locale, encoding and segment size. Commands and
+/// files come from the member's own config file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FirstData {
-    /// More options of initdb.
+    /// Additional initdb options.
     pub initdb_options: Vec<String>,
-    /// A program in the place of initdb, and its first arguments; empty: initdb.
+    /// A command and its leading arguments to run instead of initdb. Empty to use initdb.
     pub command: Vec<String>,
-    /// `clusterd-backup` with what it makes the data of, up to which moment; empty: another way.
+    /// A `clusterd-backup` command line with the backup source and recovery target. Empty if the
+    /// cluster is not bootstrapped from a backup.
     pub restore: Vec<String>,
-    /// Files of SQL for the new data, in this order.
+    /// SQL files to run on the new cluster, in order.
     pub post_sql: Vec<PathBuf>,
-    /// A program that runs after them, and its first arguments; empty: none.
+    /// A hook and its leading arguments to run after the SQL files. Empty for none.
     pub post_command: Vec<String>,
-    /// After this a program is killed.
+    /// The time after which a command is killed.
     pub time_limit: Duration,
-    /// The cluster's name, which the first program is told.
+    /// The cluster name, passed to `command` as `--scope`.
     pub cluster: String,
 }
 
@@ -44,22 +47,22 @@ impl FirstData {
 }
 
 impl Postgres {
-    /// The operator's program fills the empty data directory. Called as Patroni calls one: `--scope=CLUSTER
-    /// --datadir=PATH`, and `--waldir=PATH` when there is one.
+    /// Runs `bootstrap.command` to fill the empty data directory. The arguments are Patroni's:
+    /// `--scope=CLUSTER --datadir=PATH`, and `--waldir=PATH` if a WAL directory is configured.
     pub(super) async fn make_by_command(&self) -> Result<(), Error> {
         let options = self.options();
-        let first = &options.first;
+        let bootstrap = &options.first;
         let mut arguments = vec![
-            format!("--scope={}", first.cluster),
+            format!("--scope={}", bootstrap.cluster),
             format!("--datadir={}", options.data_dir.display()),
         ];
         if let Some(wal_dir) = &options.wal_dir {
             arguments.push(format!("--waldir={}", wal_dir.display()));
         }
-        self.run_own("bootstrap.command", &first.command, arguments)
+        self.run_own("bootstrap.command", &bootstrap.command, arguments)
             .await?;
         let unusable = |why: String| Error::Unusable {
-            why: format!("bootstrap.command left data that will not do: {why}"),
+            why: format!("bootstrap.command created an invalid data directory: {why}"),
         };
         if let Some(why) = self.wrong_version()? {
             return Err(unusable(why));
@@ -68,10 +71,10 @@ impl Postgres {
             && std::fs::canonicalize(self.data_path("pg_wal")).ok()
                 != std::fs::canonicalize(wal_dir).ok()
         {
-            let why = format!("pg_wal is no link to {}", wal_dir.display());
+            let why = format!("pg_wal is not a symbolic link to {}", wal_dir.display());
             return Err(unusable(why));
         }
-        // Another way out of recovery than ours.
+        // It would let the server leave recovery without our promotion.
         durable_file::remove(&self.data_path("recovery.signal"))?;
         let control = self.control_data().await;
         control
@@ -79,8 +82,8 @@ impl Postgres {
             .map_err(|error| unusable(error.to_string()))
     }
 
-    /// A backup and the archive behind it, up to a moment, become the data. Whatever starts it ends there, and what the
-    /// old cluster had recorded stays recorded.
+    /// Creates the data from a backup and archived WAL, up to a recovery target. Any later start
+    /// ends recovery at that target, and the values that the old cluster recorded are preserved.
     pub(super) async fn make_of_backup(&self) -> Result<(), Error> {
         let options = self.options();
         let mut arguments = vec![
@@ -92,8 +95,8 @@ impl Postgres {
         arguments.extend(self.restored_arguments());
         self.run_own("bootstrap.restore", &options.first.restore, arguments)
             .await?;
-        for note in NOTES {
-            remove_tree(&self.data_path(note))?;
+        for name in NOTES {
+            remove_tree(&self.data_path(name))?;
         }
         tablespaces::move_all(&options.data_dir, Some(Shelf::Restored), None)?;
         match &options.wal_dir {
@@ -102,7 +105,8 @@ impl Postgres {
         }
     }
 
-    /// Called when the first data is complete, before it has ever been started.
+    /// Records that post-bootstrap steps are due. Called when the data is complete, before its
+    /// first start.
     pub(super) fn note_first_data(&self) -> Result<(), Error> {
         if !self.options().first.has_steps() {
             return Ok(());
@@ -110,7 +114,7 @@ impl Postgres {
         durable_file::write(&self.state_path(MADE), b"", 0o600, self.owner())
     }
 
-    /// What makes the comment, where this member has made the data; else nothing.
+    /// The SQL that sets the [`PENDING`] comment if this member created the data; otherwise empty.
     pub(super) fn steps_are_pending(&self) -> Result<String, Error> {
         if durable_file::read(&self.state_path(MADE))?.is_none() {
             return Ok(String::new());
@@ -123,7 +127,7 @@ impl Postgres {
         format!("COMMENT ON ROLE {role} IS {text};")
     }
 
-    /// Whether the new cluster is still without something that `[bootstrap]` asks for.
+    /// Whether post-bootstrap steps from `[bootstrap]` are still pending.
     pub async fn has_steps_left(&self) -> Result<bool, Error> {
         if !self.options().first.has_steps() {
             return Ok(false);
@@ -137,20 +141,20 @@ impl Postgres {
         Ok(!found.is_empty())
     }
 
-    /// SQL and program of `[bootstrap]`, on the primary, before clients come in. What was interrupted is done again
-    /// from the beginning.
+    /// Runs the SQL files and the hook of `[bootstrap]` on the primary, before clients connect.
+    /// After an interruption, all steps run again.
     pub async fn take_first_steps(&self) -> Result<(), Error> {
         if !self.has_steps_left().await? {
             return Ok(());
         }
         let options = self.options();
-        let first = &options.first;
+        let bootstrap = &options.first;
         let socket = options.socket_dir.display().to_string();
         let port = options.port.to_string();
-        for file in &first.post_sql {
+        for file in &bootstrap.post_sql {
             let file = file.display().to_string();
-            tracing::info!(file, "runs SQL for the new cluster");
-            let words = [
+            tracing::info!(file, "running post-bootstrap SQL file");
+            let psql_args = [
                 "-X",
                 "-q",
                 "-w",
@@ -167,17 +171,17 @@ impl Postgres {
                 "-f",
                 &file,
             ];
-            let arguments = words.map(str::to_owned).to_vec();
-            self.run_tool("psql", arguments, Some(first.time_limit))
+            let arguments = psql_args.map(str::to_owned).to_vec();
+            self.run_tool("psql", arguments, Some(bootstrap.time_limit))
                 .await?;
         }
-        if !first.post_command.is_empty() {
-            let place = format!(
+        if !bootstrap.post_command.is_empty() {
+            let conninfo = format!(
                 "host={socket} port={port} user={} dbname=postgres",
                 options.superuser
             );
-            tracing::info!(program = first.post_command[0], "runs for the new cluster");
-            self.run_own("bootstrap.post_command", &first.post_command, vec![place])
+            tracing::info!(program = bootstrap.post_command[0], "running bootstrap.post_command");
+            self.run_own("bootstrap.post_command", &bootstrap.post_command, vec![conninfo])
                 .await?;
         }
         let session = self.session().await?;
@@ -186,12 +190,12 @@ impl Postgres {
         durable_file::remove(&self.state_path(MADE))
     }
 
-    /// A program of the operator's: what stands in its list, then `more`.
-    async fn run_own(&self, key: &str, command: &[String], more: Vec<String>) -> Result<(), Error> {
+    /// Runs a configured command with `extra_args` appended.
+    async fn run_own(&self, key: &str, command: &[String], extra_args: Vec<String>) -> Result<(), Error> {
         let Some((program, arguments)) = command.split_first() else {
             return Ok(());
         };
-        let arguments = arguments.iter().cloned().chain(more).collect();
+        let arguments = arguments.iter().cloned().chain(extra_args).collect();
         let limit = Some(self.options().first.time_limit);
         self.run_program(key, program.into(), arguments, limit)
             .await

@@ -1,26 +1,26 @@
-//! How far this server's WAL is on disk, asked again and again over a session of its own: the kept one belongs to the
-//! member's loop, which nothing may hold up.
+//! Polls the server's WAL flush position. Uses its own session, so that it never delays the member
+//! loop on the shared one.
 
 use super::session::Session;
 use super::{Error, Postgres, sql};
 
-/// Where the WAL that is flushed ends.
+/// The end of the flushed WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flushed {
-    /// File in `pg_wal`.
+    /// The segment's file name in `pg_wal`.
     pub segment: String,
-    /// Within it. Unit: bytes.
+    /// The byte offset within the segment.
     pub offset: u64,
 }
 
-/// Asks one server.
+/// Polls the flush position of one server.
 pub struct FlushWatch {
     postgres: Postgres,
     session: Option<Session>,
 }
 
 impl FlushWatch {
-    /// Connects when it is first asked.
+    /// Creates a watch that connects on first use.
     pub fn of(postgres: Postgres) -> FlushWatch {
         FlushWatch {
             postgres,
@@ -28,10 +28,10 @@ impl FlushWatch {
         }
     }
 
-    /// Where WAL ends now; none while the server is in recovery.
+    /// The current flush position. `None` while the server is in recovery.
     ///
     /// # Errors
-    /// It does not answer; asked again it is connected to anew.
+    /// The server does not respond. The next call reconnects.
     pub async fn look(&mut self) -> Result<Option<Flushed>, Error> {
         let session = match self.session.take() {
             Some(session) if !self.postgres.should_move(&session) => session,
@@ -46,7 +46,7 @@ impl FlushWatch {
         }))
     }
 
-    /// Ends the session.
+    /// Closes the session.
     pub fn rest(&mut self) {
         self.session = None;
     }

@@ -1,4 +1,4 @@
-//! The guard as supervisor of PostgreSQL: the façade's words in the guard's protocol.
+//! Implements [`Supervisor`] with requests to `clusterd-guard`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -16,67 +16,69 @@ use super::options::StopMode;
 use super::supervisor::{Program, ServerProcess, Supervisor, SupervisorError, ToolExit};
 use crate::guard_client::{Error as GuardError, Guard};
 
-/// Any answer but those to a look and to a kill; only a guard without real-time priority on a very
-/// busy machine comes near it.
+/// The timeout of requests other than status and kill. Only a guard without real-time priority on a
+/// very busy host comes close to it.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// A look at everything.
+/// The timeout of a status request.
 const STATUS_LIMIT: Duration = Duration::from_millis(300);
 
-/// How old the status may be that the guard told by itself.
+/// The maximum age of a status that the guard pushed unasked.
 const STATUS_AGE: Duration = Duration::from_secs(1);
 
-/// A kill is answered when it is verified; the guard goes on if we give up.
+/// The guard replies to a kill once it has verified it, and continues if we time out.
 const KILL_LIMIT: Duration = Duration::from_secs(30);
 
-/// The kernel takes a killed server apart; a large one has much memory, and one that waits for a disk waits.
+/// How long the kernel may take to tear down a killed server that has much memory or waits for a
+/// disk.
 const CLEARED_LIMIT: Duration = Duration::from_secs(30);
 
-/// How often that is asked.
+/// The polling interval during that wait.
 const CLEARED_STEP: Duration = Duration::from_millis(4);
 
-/// Orders to the guard behind a socket.
+/// A supervisor that sends its requests to the guard's socket.
 pub struct GuardSupervisor {
     guard: Guard,
 }
 
 impl From<GuardError> for SupervisorError {
     fn from(error: GuardError) -> Self {
-        // A refusal's sentence is in its cause.
+        // The reason for a rejection is in the error's source.
         let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
         SupervisorError(format!("{error}{}", cause.unwrap_or_default()))
     }
 }
 
 impl GuardSupervisor {
-    /// Talks to the guard at a socket. Must be called within the runtime.
+    /// Connects to the guard at `socket`. Must be called within the Tokio runtime.
     pub fn new(socket: PathBuf) -> Self {
         Self::with_guard(Guard::connect(socket, LIMIT))
     }
 
-    /// Shares a connection.
+    /// Shares an existing connection.
     pub fn with_guard(guard: Guard) -> Self {
         Self { guard }
     }
 
-    /// The guard itself.
+    /// The connection to the guard.
     pub fn guard(&self) -> &Guard {
         &self.guard
     }
 
-    /// One request and its answer.
+    /// Sends one request and returns the reply.
     pub async fn ask(&self, request: Request) -> Result<Answer, SupervisorError> {
         Ok(self.guard.call(request).await?)
     }
 
-    /// Kills PostgreSQL processes of our data directory that somebody else started.
+    /// Kills PostgreSQL processes in our data directory that the guard did not start.
     pub async fn kill_foreign(&self) -> Result<(), SupervisorError> {
         self.guard.with_limit(KILL_LIMIT).kill_foreign().await?;
         Ok(())
     }
 
-    /// The status as it is now; on a machine too busy for that, the one the guard told by itself a
-    /// moment ago. An empty process set is never taken from an old one: a Release rests on it.
+    /// The current status or, if the host is too busy to get it, one that the guard pushed
+    /// recently. A cached status is never used to report that no processes are left, because
+    /// releasing the epoch depends on that.
     pub async fn fresh_status(&self) -> Result<Status, SupervisorError> {
         if let Ok(status) = self.guard.with_limit(STATUS_LIMIT).status().await {
             return Ok(status);
@@ -84,28 +86,28 @@ impl GuardSupervisor {
         if let Some(status) = self.told_status() {
             return Ok(status);
         }
-        // The caller's own limit says how long it can wait.
+        // The caller applies its own timeout.
         Ok(self.guard.status().await?)
     }
 
     fn told_status(&self) -> Option<Status> {
         let state = self.guard.state();
-        let known = state.borrow();
-        let status = known
+        let snapshot = state.borrow();
+        let status = snapshot
             .status
             .as_ref()
             .filter(|status| age_of(status) < STATUS_AGE && status.set.is_some())?;
-        known.is_connected.then(|| status.clone())
+        snapshot.is_connected.then(|| status.clone())
     }
 
-    /// A killed server's memory and process numbers are free again: until then PostgreSQL takes it for one that
-    /// runs.
+    /// Waits until a killed server's shared memory and process ids are released. Until then,
+    /// PostgreSQL considers it still running.
     async fn wait_until_cleared(&self) -> Result<(), SupervisorError> {
         let is_spent = |status: &Status| status.set.as_ref().is_some_and(|set| set.is_spent);
         let begin = Instant::now();
         while is_spent(&self.guard.status().await?) {
             if begin.elapsed() > CLEARED_LIMIT {
-                let text = "processes that were killed do not go away";
+                let text = "killed PostgreSQL processes have not exited";
                 return Err(SupervisorError(text.to_owned()));
             }
             sleep(CLEARED_STEP).await;
@@ -116,7 +118,7 @@ impl GuardSupervisor {
     async fn set_id(&self) -> Result<u64, SupervisorError> {
         let set = self.guard.status().await?.set;
         set.map(|set| set.set_id)
-            .ok_or_else(|| SupervisorError("no server runs".to_owned()))
+            .ok_or_else(|| SupervisorError("no server is running".to_owned()))
     }
 
     async fn tool_end(
@@ -143,15 +145,17 @@ impl GuardSupervisor {
     }
 }
 
-/// The server's process, as a status of the guard shows it.
+/// Derives the state of the server process from a guard status.
 pub fn server_process(status: &Status) -> Result<ServerProcess, SupervisorError> {
     if !status.foreign.is_empty() {
-        let pids = &status.foreign;
+        let pids: Vec<String> = status.foreign.iter().map(ToString::to_string).collect();
+        let pids = pids.join(", ");
         return Err(SupervisorError(format!(
-            "somebody else runs PostgreSQL in our data directory: {pids:?}"
+            "a PostgreSQL server not started by clusterd is running in the data directory \
+             (PIDs {pids})"
         )));
     }
-    // Whatever starts next waits for the rest.
+    // The next start waits for the teardown to finish.
     if status.set.as_ref().is_some_and(|set| set.is_spent) {
         return Ok(ServerProcess::None);
     }
@@ -165,7 +169,7 @@ pub fn server_process(status: &Status) -> Result<ServerProcess, SupervisorError>
                 for_ms: status.now_ns.saturating_sub(set.started_ns) / 1_000_000,
             }),
             None => Ok(ServerProcess::Ending {
-                why: "processes are left".to_owned(),
+                why: "the postmaster has exited, but child processes remain".to_owned(),
             }),
         },
         None => match &status.not_verified {
@@ -189,7 +193,7 @@ impl Supervisor for GuardSupervisor {
         let meta = data_dir
             .metadata()
             .map_err(|error| SupervisorError(error.to_string()))?;
-        let order = StartPostmaster {
+        let request = StartPostmaster {
             program: program.program,
             args: program.args,
             env: program.env,
@@ -199,7 +203,7 @@ impl Supervisor for GuardSupervisor {
             output: program.output,
         };
         self.wait_until_cleared().await?;
-        let (_, postmaster) = self.guard.start_postmaster(order).await?;
+        let (_, postmaster) = self.guard.start_postmaster(request).await?;
         Ok(postmaster.pid)
     }
 
@@ -224,11 +228,11 @@ impl Supervisor for GuardSupervisor {
             return;
         };
         let guard = self.guard.clone();
-        // Nobody waits for it: a guard of an earlier version, which stays through an upgrade, does not know the
-        // order, and its refusal names no request.
+        // Do not wait for the reply: an older guard that outlives an upgrade does not know this
+        // request, and its rejection carries no request id.
         tokio::spawn(async move {
             if let Err(error) = guard.hasten(set_id, pid).await {
-                tracing::debug!(pid, %error, "a process keeps its priority");
+                tracing::debug!(pid, %error, "could not raise the priority of a PostgreSQL process");
             }
         });
     }
@@ -247,14 +251,14 @@ impl Supervisor for GuardSupervisor {
         program: Program,
         limit: Option<Duration>,
     ) -> Result<ToolExit, SupervisorError> {
-        let order = RunTool {
+        let request = RunTool {
             program: program.program,
             args: program.args,
             env: program.env,
             output: program.output,
         };
         self.wait_until_cleared().await?;
-        let id = self.guard.run_tool(order).await?;
+        let id = self.guard.run_tool(request).await?;
         self.tool_end(id, limit).await
     }
 

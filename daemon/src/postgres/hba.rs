@@ -1,4 +1,5 @@
-//! Who may connect: `pg_hba.conf` with the gate, and the user map that lets the daemon in.
+//! Generates `pg_hba.conf`, which opens or closes the server to clients, and the user map for the
+//! daemon's logins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -58,7 +59,7 @@ impl Postgres {
             .unwrap_or_default()
     }
 
-    /// Whether the hba file on disk lets clients in.
+    /// Whether `pg_hba.conf` on disk admits clients.
     pub(super) fn hba_is_open(&self) -> bool {
         durable_file::read(&self.state_path(HBA))
             .ok()
@@ -66,24 +67,25 @@ impl Postgres {
             .is_some_and(|text| text.lines().any(|line| line == GATE_OPEN))
     }
 
-    /// The daemon comes in by `peer`: as PostgreSQL's user, as its own, and as root if it is root. Maps of the
-    /// settings are there while clients are let in: a start must not meet one that it cannot read.
+    /// The text of `pg_ident.conf`. The daemon uses `peer` authentication, as PostgreSQL's user or
+    /// as the user that it runs as. Maps from the settings are written only while clients are
+    /// admitted, so that an invalid one cannot prevent a start.
     pub(super) fn ident(&self, inputs: &ConfigInputs) -> String {
         let superuser = conninfo::quote_identifier(&self.options().superuser);
         let mut users = vec![self.options().os_user.clone()];
-        if let Ok(Some(me)) = nix::unistd::User::from_uid(nix::unistd::geteuid())
-            && !users.contains(&me.name)
+        if let Ok(Some(current_user)) = nix::unistd::User::from_uid(nix::unistd::geteuid())
+            && !users.contains(&current_user.name)
         {
-            users.push(me.name);
+            users.push(current_user.name);
         }
-        let set = match inputs.gate {
+        let lines = match inputs.gate {
             Gate::Open => self.access_lines(inputs).ident,
             Gate::Closed => Vec::new(),
         };
         users
             .iter()
             .map(|user| format!("clusterd {user} {superuser}\n"))
-            .chain(set.iter().map(|(_, line)| format!("{line}\n")))
+            .chain(lines.iter().map(|(_, line)| format!("{line}\n")))
             .chain(self.imported().ident.iter().map(|line| format!("{line}\n")))
             .collect()
     }
@@ -92,9 +94,10 @@ impl Postgres {
         self.hba_with(inputs, &self.access_lines(inputs))
     }
 
-    /// The file with these lines of the settings, whatever `inputs` have. The daemon's own stand first, and the
-    /// first that matches counts: nobody can keep the daemon or a member out.
-    pub(super) fn hba_with(&self, inputs: &ConfigInputs, set: &AccessLines) -> String {
+    /// The text of `pg_hba.conf` with `lines` instead of the access rules in `inputs`. The daemon's
+    /// rules come first and the first match wins, so no user rule can lock out the daemon or a
+    /// member.
+    pub(super) fn hba_with(&self, inputs: &ConfigInputs, lines: &AccessLines) -> String {
         let options = self.options();
         let gate = match inputs.gate {
             Gate::Open => GATE_OPEN,
@@ -126,18 +129,19 @@ impl Postgres {
                 "{kind} postgres,clusterd {rewind} {address} scram-sha-256"
             );
             if self.major().has_failover_slots() {
-                // Their servers ask for our logical slots.
+                // For slot synchronization by the other members' servers.
                 let _ = writeln!(
                     text,
                     "{kind} postgres,clusterd {replication} {address} scram-sha-256"
                 );
             }
         }
-        // Nobody else may stream under any name (hazards A13), nor use the members' roles.
+        // No other host may use the members' roles: it could stream under a synchronous standby's
+        // name.
         let _ = writeln!(text, "host replication {replication} all reject");
         let _ = writeln!(text, "host all {replication},{rewind} all reject");
         if inputs.gate == Gate::Open {
-            for (_, line) in &set.hba {
+            for (_, line) in &lines.hba {
                 let _ = writeln!(text, "{line}");
             }
             for line in options.hba_lines.iter().chain(&self.imported().hba) {

@@ -1,7 +1,7 @@
-//! A standby that has WAL and does not replay it: paused, delayed, or in conflict with a query.
+//! Handles a standby whose replay is blocked by a pause, an apply delay or a recovery conflict.
 //!
-//! What it has confirmed lies in its files, so its end of WAL is read there. The surprise: what was
-//! received may go on on a later timeline than the one that replay has reached.
+//! The WAL that it has acknowledged is on disk, so its end of WAL is read from the files. That WAL
+//! may continue on a later timeline than replay has reached.
 
 use cluster_core::model::timeline::parse_history;
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId};
@@ -11,10 +11,10 @@ use super::data_dir::is_placeholder;
 use super::options::Gate;
 use super::{Error, Postgres, sql};
 
-/// The parameter that makes a standby replay late.
+/// The parameter that delays replay.
 pub(super) const APPLY_DELAY: &str = "recovery_min_apply_delay";
 
-/// Whether the startup process waits for a session, going by the columns `startup_wait` and
+/// Whether the startup process waits for a session, according to the columns `startup_wait` and
 /// `startup_wait_type`. Source: the manual's tables of wait events.
 pub(super) fn is_in_conflict(row: &Row) -> bool {
     let event: Option<&str> = row.get("startup_wait");
@@ -23,19 +23,20 @@ pub(super) fn is_in_conflict(row: &Row) -> bool {
 }
 
 impl Postgres {
-    /// The end of the last whole record that a sealed, running standby has, and its timeline.
+    /// The timeline and the end of the last complete record on a running standby that is detached
+    /// from all WAL sources.
     ///
     /// # Errors
-    /// It is no standby, it may still receive, or its files cannot be read.
+    /// The server is not a standby, may still receive WAL, or its WAL cannot be read.
     pub async fn end_of_held_wal(&self) -> Result<(TimelineId, Lsn), Error> {
         let PostgresStatus::Standby(standby) = self.observe().await else {
             return Err(Error::NotRunning {
-                why: "it is no standby".to_owned(),
+                why: "no standby is running".to_owned(),
             });
         };
         if standby.follows.is_some() || standby.receiver.is_some() {
             return Err(Error::NotSealed {
-                why: "it may still receive".to_owned(),
+                why: "it may still receive WAL".to_owned(),
             });
         }
         let segment = self.control_data().await?.wal_segment_bytes;
@@ -55,32 +56,32 @@ impl Postgres {
     ) -> Result<(TimelineId, Lsn), Error> {
         let segment = self.control_data().await?.wal_segment_bytes;
         for (timeline, fork) in self.later_timelines(own, replayed)?.into_iter().rev() {
-            // A history may have come without any WAL.
+            // A history file may have arrived without any WAL.
             if self.has_segment(timeline, fork, segment)
                 && let Some(end) = self.last_record(fork, timeline, segment).await?
             {
                 return Ok((timeline, end));
             }
         }
-        // Most of it need not be read: what was received is there without a gap, and in front of its
-        // end there is nearly always a whole record.
+        // Skip most of the WAL: received WAL has no gaps, and its last segment nearly always
+        // contains a complete record.
         let received = received.unwrap_or(Lsn::ZERO);
-        let near = Lsn(received.0.saturating_sub(1) / segment * segment);
-        if near > replayed
-            && let Some(end) = self.last_record(near, own, segment).await?
+        let last_segment_start = Lsn(received.0.saturating_sub(1) / segment * segment);
+        if last_segment_start > replayed
+            && let Some(end) = self.last_record(last_segment_start, own, segment).await?
         {
             return Ok((own, end));
         }
-        // Behind a whole segment there may be no next one.
-        let is_whole = replayed.0.is_multiple_of(segment);
-        if is_whole && !self.has_segment(own, replayed, segment) {
+        // If replay ended at a segment boundary, the next segment may not exist.
+        let is_at_boundary = replayed.0.is_multiple_of(segment);
+        if is_at_boundary && !self.has_segment(own, replayed, segment) {
             return Ok((own, replayed));
         }
         let end = self.last_record(replayed, own, segment).await?;
         Ok((own, end.unwrap_or(replayed)))
     }
 
-    /// Timelines that recovery would go over to from `own`, and where, oldest first.
+    /// The timelines that recovery would switch to from `own`, with their fork LSNs, oldest first.
     fn later_timelines(
         &self,
         own: TimelineId,
@@ -94,14 +95,14 @@ impl Postgres {
             let Some(lines) = parse_history(&text) else {
                 continue;
             };
-            let leaves_ahead =
+            let forks_from_own =
                 |line: &&cluster_core::model::timeline::HistoryLine| line.parent == own;
-            let is_ours = lines
+            let is_reachable = lines
                 .iter()
-                .find(leaves_ahead)
+                .find(forks_from_own)
                 .is_some_and(|line| line.end >= replayed);
             if let Some(last) = lines.last()
-                && is_ours
+                && is_reachable
             {
                 later.push((timeline, last.end));
             }
@@ -109,23 +110,24 @@ impl Postgres {
         Ok(later)
     }
 
-    /// Whether a parameter is lower here than on the primary whose WAL is replayed: then recovery
-    /// pauses, and going on would end the server (hazards X23).
+    /// Whether a parameter is lower here than on the primary whose WAL is being replayed. Recovery
+    /// then pauses, and resuming it would shut the server down.
     pub(super) async fn has_too_little(&self) -> Result<bool, Error> {
         let recorded = self.control_data().await?.recovery_parameters;
         let runs_with = self.runs_with().await?;
-        let has_less = |(name, value)| recorded.get(name).is_some_and(|recorded| value < *recorded);
-        Ok(runs_with.into_iter().any(has_less))
+        let is_lower = |(name, value)| recorded.get(name).is_some_and(|recorded| value < *recorded);
+        Ok(runs_with.into_iter().any(is_lower))
     }
 
-    /// Nothing holds replay back any more: no pause, no conflicting session, and no delay until the configuration is made anew.
+    /// Unblocks replay: resumes it, terminates conflicting sessions, and disables the apply delay
+    /// until the configuration is next regenerated.
     ///
     /// # Errors
-    /// The server did not take it.
+    /// The reload or a statement failed.
     pub async fn replay_everything(&self) -> Result<(), Error> {
-        // Set by hand, it would win over ours.
+        // A value set with `ALTER SYSTEM` would override ours.
         if self.scrub_from_auto_conf(APPLY_DELAY)? {
-            tracing::warn!("{APPLY_DELAY} removed from postgresql.auto.conf");
+            tracing::warn!("removed {APPLY_DELAY} from postgresql.auto.conf");
         }
         self.edit_config(|inputs| inputs.replays_at_once = true)
             .await?;

@@ -1,10 +1,10 @@
-//! What a take-over brought along: parameters, lines of hba and ident of the old server. For a new
-//! cluster, the parameters that initdb chose.
+//! Parameters and access rules imported from a server that was taken over or, for a new cluster,
+//! the parameters that initdb chose.
 //!
-//! The surprise: the file lies *in* the data directory. Clones and rewinds carry it to the other
-//! members, so that whoever is promoted later has the same parameters and lets the same clients in.
-//! Until the first start under clusterd it waits in the state directory, because nothing in the old
-//! directory changes while the old server runs.
+//! The file is *inside* the data directory, so that clones and rewinds copy it and every future
+//! primary has the same parameters and admits the same clients. Until the first start under
+//! clusterd it is staged in the state directory, because the data directory must not change while
+//! the old server runs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,26 +17,26 @@ use super::data_dir::STANDBY_SIGNAL;
 use super::parameters::conf_file;
 use super::{Error, OldServer, Postgres, durable_file};
 
-/// The file's name, in both places.
+/// The file's name in both directories.
 const FILE: &str = "clusterd-imported.json";
 
 /// Parameters and access rules of a server that was taken over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Imported {
-    /// Parameters, under the ones of config file and settings.
+    /// Parameters. The config file and the cluster settings override them.
     pub parameters: BTreeMap<String, String>,
-    /// Lines of `pg_hba.conf`, below those of the config file.
+    /// Lines of `pg_hba.conf`, written after those of the config file.
     pub hba: Vec<String>,
     /// Lines of `pg_ident.conf`.
     pub ident: Vec<String>,
 }
 
 impl Postgres {
-    /// Keeps an import for the next start.
+    /// Stages an import for the next start.
     ///
     /// # Errors
-    /// It could not be written.
+    /// The file could not be written.
     pub fn keep_import(&self, imported: &Imported) -> Result<(), Error> {
         let path = self.state_path(FILE);
         let json = serde_json::to_vec_pretty(imported).map_err(|error| Error::File {
@@ -63,17 +63,17 @@ impl Postgres {
         self.place_import()
     }
 
-    /// Reverts what a failed first start changed in the old server's directory. `kept` holds a copy
-    /// of its `postgresql.auto.conf`.
+    /// Reverts what a failed first start changed in the old server's directory. `backup_dir` holds
+    /// a copy of its `postgresql.auto.conf`.
     ///
     /// # Errors
     /// The new server could not be stopped, or a file could not be restored.
-    pub async fn undo_takeover(&self, kept: &Path, is_standby: bool) -> Result<(), Error> {
+    pub async fn undo_takeover(&self, backup_dir: &Path, is_standby: bool) -> Result<(), Error> {
         if OldServer::find(&self.options().data_dir)?.is_some() {
             self.kill("the takeover failed").await?;
         }
         self.drop_kept_import()?;
-        let path = kept.join(AUTO_CONF);
+        let path = backup_dir.join(AUTO_CONF);
         match std::fs::read(&path) {
             Ok(content) => {
                 durable_file::write(&self.data_path(AUTO_CONF), &content, 0o600, self.owner())?
@@ -92,38 +92,38 @@ impl Postgres {
         added.try_for_each(|name| durable_file::remove(&self.data_path(name)))
     }
 
-    /// Forgets an import that was kept and not used yet.
+    /// Discards a staged import.
     ///
     /// # Errors
-    /// It could not be removed.
+    /// The file could not be removed.
     pub fn drop_kept_import(&self) -> Result<(), Error> {
         durable_file::remove(&self.state_path(FILE))
     }
 
-    /// Puts a kept import into the data directory; the caller is about to start the server.
+    /// Moves a staged import into the data directory, just before a start.
     pub(super) fn place_import(&self) -> Result<(), Error> {
-        let kept = self.state_path(FILE);
-        if let Some(text) = durable_file::read(&kept)? {
+        let staged = self.state_path(FILE);
+        if let Some(text) = durable_file::read(&staged)? {
             durable_file::write(&self.data_path(FILE), text.as_bytes(), 0o600, self.owner())?;
-            durable_file::remove(&kept)?;
+            durable_file::remove(&staged)?;
         }
         Ok(())
     }
 
-    /// What was imported, if this database was taken over. A file that cannot be read is told and
-    /// counts as none: it must not keep a server from starting.
+    /// The imported configuration, if any. An unreadable file is logged and ignored, so that it
+    /// cannot prevent a start.
     pub(super) fn imported(&self) -> Imported {
         let path = self.data_path(FILE);
         let text = match durable_file::read(&path) {
             Ok(Some(text)) => text,
             Ok(None) => return Imported::default(),
             Err(error) => {
-                tracing::warn!(%error, "the imported parameters cannot be read");
+                tracing::warn!(%error, "could not read the imported parameters");
                 return Imported::default();
             }
         };
         serde_json::from_str(&text).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "the imported parameters are damaged");
+            tracing::warn!(path = %path.display(), %error, "could not parse the imported parameters");
             Imported::default()
         })
     }

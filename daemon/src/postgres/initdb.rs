@@ -1,15 +1,15 @@
-//! Makes a first database directory.
+//! Creates the data directory of a new cluster.
 //!
-//! The result is complete only when `standby.signal` is in it and the marker is gone: whatever
-//! interrupts this leaves a directory that is never started. The password of the superuser goes
-//! through a file of mode 0600, never through arguments.
+//! The result is complete only once it contains `standby.signal` and the marker is removed, so an
+//! interrupted directory is never started. The superuser's password is passed in a file with mode
+//! 0600, never as an argument.
 
 use std::time::Duration;
 
 use super::data_dir::{DataDirKind, Marker};
 use super::{Error, Postgres, durable_file};
 
-/// initdb on a slow disk.
+/// Long enough for initdb on a slow disk.
 const LIMIT: Duration = Duration::from_secs(300);
 
 /// What initdb derives from the locale and the time zone. Only these are kept from the data of a
@@ -25,9 +25,9 @@ const LOCALE_PARAMETERS: [&str; 7] = [
 ];
 
 impl Postgres {
-    /// Makes a database directory in an empty place; returns its system identifier.
+    /// Initializes the empty data directory and returns its system identifier.
     pub async fn initdb(&self) -> Result<u64, Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.require_stopped().await?;
         let problems = self.refuse_managed(&Default::default());
         if !problems.is_empty() {
@@ -39,10 +39,10 @@ impl Postgres {
         self.cancel_tools().await?;
         self.set_marker(Marker::Initdb, "")?;
         self.empty_for_initdb()?;
-        let first = &self.options().first;
-        if !first.restore.is_empty() {
+        let bootstrap = &self.options().first;
+        if !bootstrap.restore.is_empty() {
             self.make_of_backup().await?;
-        } else if !first.command.is_empty() {
+        } else if !bootstrap.command.is_empty() {
             self.make_by_command().await?;
             self.import_initdb_choices(|name| LOCALE_PARAMETERS.contains(&name))?;
         } else {
@@ -50,13 +50,13 @@ impl Postgres {
             self.import_initdb_choices(|_| true)?;
         }
         self.include_foreign_start()?;
-        // What recovery does not lower is recorded where the restored WAL ends.
-        if first.restore.is_empty() {
+        // A restore records the recovery parameters itself, at the end of the restored WAL.
+        if bootstrap.restore.is_empty() {
             self.record_parameters().await?;
         }
         self.put_standby_signal()?;
         durable_file::sync_directory(&self.options().data_dir).map_err(|source| Error::File {
-            verb: "make durable",
+            verb: "fsync",
             path: self.options().data_dir.clone(),
             source,
         })?;
@@ -69,13 +69,13 @@ impl Postgres {
     async fn run_initdb(&self) -> Result<(), Error> {
         let password_file = self.state_path("initdb-password");
         let args = self.initdb_arguments(&password_file)?;
-        let made = self.run_tool("initdb", args, Some(LIMIT)).await;
+        let result = self.run_tool("initdb", args, Some(LIMIT)).await;
         durable_file::remove(&password_file)?;
-        made.map(drop)
+        result.map(drop)
     }
 
-    /// An earlier initdb of ours may have been interrupted; nothing of anybody else is removed,
-    /// because the marker was set only over an empty directory.
+    /// Removes the leftovers of an interrupted initdb. This deletes no foreign data, because the
+    /// marker is only ever set for an empty directory.
     fn empty_for_initdb(&self) -> Result<(), Error> {
         let options = self.options();
         for directory in [Some(&options.data_dir), options.wal_dir.as_ref()]
@@ -89,7 +89,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// See `write_foreign_start`.
+    /// See `write_manual_start_conf`.
     fn include_foreign_start(&self) -> Result<(), Error> {
         let path = self.data_path("postgresql.conf");
         let mut text = durable_file::read(&path)?.unwrap_or_default();
@@ -109,8 +109,8 @@ impl Postgres {
             format!("--locale={}", options.locale),
             format!("--encoding={}", options.encoding),
             "--data-checksums".to_owned(),
-            // These lines are in PGDATA's own pg_hba.conf, which we never use; they are strict all
-            // the same, for whoever starts this directory by hand.
+            // These go into PGDATA's own pg_hba.conf, which clusterd never uses. They are strict in
+            // case an operator starts the directory manually.
             "--auth-local=peer".to_owned(),
             "--auth-host=scram-sha-256".to_owned(),
         ];
@@ -126,26 +126,27 @@ impl Postgres {
         Ok(args)
     }
 
-    /// Where a user wants less than initdb recorded (say `max_connections = 50`), recovery would
-    /// refuse to start: one single-user run records the lower values. Nobody has ever used this
-    /// directory, so this is part of making it.
+    /// Recovery refuses to start with values below those that initdb recorded (such as
+    /// `max_connections = 50`), so record the lower ones with a single-user run. That is safe here
+    /// because the directory has never been used.
     async fn record_parameters(&self) -> Result<(), Error> {
         let control = self.control_data().await?;
         let wanted = self.user_parameters(&self.inputs());
-        let lower = control.recovery_parameters.iter().any(|(name, recorded)| {
+        let needs_lowering = control.recovery_parameters.iter().any(|(name, recorded)| {
             wanted
                 .get(*name)
                 .and_then(|value| value.parse::<u32>().ok())
-                .is_some_and(|asked| asked < *recorded)
+                .is_some_and(|configured| configured < *recorded)
         });
-        if lower {
+        if needs_lowering {
             self.run_single_user(&wanted).await
         } else {
             Ok(())
         }
     }
 
-    /// One run of `postgres --single` without input: recovers if need be, records parameters, stops.
+    /// Runs `postgres --single` without input: it recovers if necessary, records the parameters and
+    /// exits.
     async fn run_single_user(
         &self,
         parameters: &std::collections::BTreeMap<String, String>,

@@ -1,7 +1,8 @@
-//! Whether a server of another cluster goes on from where this one's WAL ends.
+//! Checks whether the WAL of another cluster's server continues from the end of ours.
 //!
-//! Within a cluster the ledger says so. Of another one only its history files tell, and a number proves nothing: two
-//! clusters that were one give the same numbers to different timelines.
+//! Within a cluster the timeline ledger answers this. For another cluster only its history files
+//! do, and timeline numbers alone prove nothing: after a split, two clusters use the same numbers
+//! for different timelines.
 
 use cluster_core::model::timeline::{HistoryLine, parse_history};
 use cluster_core::model::{Lsn, PostgresStatus, TimelineId, standby_cluster};
@@ -9,104 +10,107 @@ use cluster_core::model::{Lsn, PostgresStatus, TimelineId, standby_cluster};
 use super::options::Upstream;
 use super::{Error, Postgres, conninfo, tool};
 
-/// The timelines that led a server to where it is.
+/// A server's WAL position and the timelines that led to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// PostgreSQL's identity of the data.
+    /// The system identifier.
     pub database: u64,
-    /// Where it is.
+    /// The current timeline.
     pub timeline: TimelineId,
-    /// How far.
+    /// The end of WAL.
     pub end: Lsn,
-    /// Its ancestors, oldest first.
+    /// The ancestors of the current timeline, oldest first.
     pub history: Vec<HistoryLine>,
 }
 
 impl Line {
-    /// Whether WAL that ends at `end` of a timeline that began at `began` (none: the first there was) leads there.
+    /// Whether this lineage contains `timeline` up to `end`. `began` is the LSN at which that
+    /// timeline forked, or `None` if it has no history file.
     pub fn has(&self, timeline: TimelineId, began: Option<Lsn>, end: Lsn) -> bool {
-        let place = self.history.iter().position(|it| it.parent == timeline);
+        let index = self.history.iter().position(|entry| entry.parent == timeline);
         let is_last = timeline == self.timeline;
-        let place = place.or(is_last.then_some(self.history.len()));
-        let Some(place) = place else {
+        let index = index.or(is_last.then_some(self.history.len()));
+        let Some(index) = index else {
             return false;
         };
-        let begins = place.checked_sub(1).map(|before| self.history[before].end);
-        // What has no history file here came with a copy from before the first one.
+        let begins = index.checked_sub(1).map(|before| self.history[before].end);
+        // A timeline without a local history file came with the base backup, so its fork cannot be
+        // compared.
         let is_same = began.is_none() || began == begins;
-        is_same && self.history.get(place).is_none_or(|it| end <= it.end)
+        is_same && self.history.get(index).is_none_or(|entry| end <= entry.end)
     }
 
-    /// Whether that one is on its way to here.
+    /// Whether all of `other`'s WAL is part of this lineage.
     fn leads_from(&self, other: &Line) -> bool {
-        let began = other.history.last().map(|it| it.end);
+        let began = other.history.last().map(|entry| entry.end);
         self.has(other.timeline, began, other.end)
     }
 }
 
 impl Postgres {
-    /// Asks a server for its line, as a standby does before it streams.
+    /// Queries a server's lineage, as a standby does before it streams.
     ///
     /// # Errors
-    /// It cannot be reached, or answers something else.
+    /// The server is unreachable, or its reply is malformed.
     pub async fn line_of(&self, upstream: &Upstream) -> Result<Line, Error> {
-        let said = self.ask_upstream(upstream, "IDENTIFY_SYSTEM").await?;
-        let strange = || Error::SourceUnreachable {
-            why: format!("it says nothing of its timeline: {}", said.trim()),
+        let reply = self.ask_upstream(upstream, "IDENTIFY_SYSTEM").await?;
+        let malformed = || Error::SourceUnreachable {
+            why: format!("could not determine its timeline history; IDENTIFY_SYSTEM returned: {}", reply.trim()),
         };
-        let mut words = said.trim().split('|');
-        let (database, timeline, end) = (words.next(), words.next(), words.next());
-        let database = database.and_then(|it| it.parse().ok());
-        let timeline = timeline.and_then(|it| it.parse().ok()).map(TimelineId);
-        let end = end.and_then(|it| it.parse().ok());
+        let mut columns = reply.trim().split('|');
+        let (database, timeline, end) = (columns.next(), columns.next(), columns.next());
+        let database = database.and_then(|field| field.parse().ok());
+        let timeline = timeline.and_then(|field| field.parse().ok()).map(TimelineId);
+        let end = end.and_then(|field| field.parse().ok());
         let known = database.zip(timeline).zip(end);
-        let ((database, timeline), end) = known.ok_or_else(strange)?;
-        let mut line = Line {
+        let ((database, timeline), end) = known.ok_or_else(malformed)?;
+        let mut lineage = Line {
             database,
             timeline,
             end,
             history: Vec::new(),
         };
         if timeline == TimelineId::FIRST {
-            return Ok(line);
+            return Ok(lineage);
         }
-        let question = format!("TIMELINE_HISTORY {timeline}");
-        let file = self.ask_upstream(upstream, &question).await?;
+        let command = format!("TIMELINE_HISTORY {timeline}");
+        let file = self.ask_upstream(upstream, &command).await?;
         let lines = file.split_once('|').map(|(_name, lines)| lines);
-        line.history = lines.and_then(parse_history).ok_or_else(strange)?;
-        Ok(line)
+        lineage.history = lines.and_then(parse_history).ok_or_else(malformed)?;
+        Ok(lineage)
     }
 
-    /// Whether this standby's WAL leads to where the upstream is, or, if that is a standby, the other way round: then it
-    /// will get there. The same database, too.
+    /// Whether this standby can follow `upstream`: both have the same system identifier, and our
+    /// WAL is a prefix of the upstream's. If the upstream is a standby, its WAL may instead be a
+    /// prefix of ours, because it will catch up.
     ///
     /// # Errors
-    /// One of the two could not be asked.
+    /// One of the two servers could not be queried.
     pub async fn is_on_line_of(&self, upstream: &Upstream) -> Result<bool, Error> {
-        let line = self.line_of(upstream).await?;
+        let lineage = self.line_of(upstream).await?;
         let PostgresStatus::Standby(own) = self.observe().await else {
-            let why = "it is no standby that answers".to_owned();
+            let why = "the local server is not a responding standby".to_owned();
             return Err(Error::Unusable { why });
         };
-        let here = Line {
+        let local = Line {
             database: self.control_data().await?.system_identifier,
             timeline: own.timeline,
             end: own.end_of_wal(),
             history: self.history_of(own.timeline)?,
         };
         let is_primary = upstream.member.as_str() == standby_cluster::REMOTE;
-        let is_on_line = line.leads_from(&here) || !is_primary && here.leads_from(&line);
-        Ok(here.database == line.database && is_on_line)
+        let is_compatible = lineage.leads_from(&local) || !is_primary && local.leads_from(&lineage);
+        Ok(local.database == lineage.database && is_compatible)
     }
 
-    /// One command of the replication protocol; the answer's columns with `|` between.
+    /// Runs one replication protocol command. Returns the reply's columns, separated by `|`.
     pub(super) async fn ask_upstream(
         &self,
         upstream: &Upstream,
-        question: &str,
+        command: &str,
     ) -> Result<String, Error> {
-        let to = conninfo::asking(self.options(), upstream);
-        let args = ["-XAtqw", "-d", &to, "-c", question].map(str::to_owned);
+        let connection = conninfo::asking(self.options(), upstream);
+        let args = ["-XAtqw", "-d", &connection, "-c", command].map(str::to_owned);
         let output = self.read_tool("psql", &args).await?;
         match output.success {
             true => Ok(output.stdout),
@@ -123,26 +127,26 @@ mod tests {
 
     #[test]
     fn a_line_is_known_by_where_its_timelines_began() {
-        let left = |parent, end| HistoryLine {
+        let entry = |parent, end| HistoryLine {
             parent: TimelineId(parent),
             end: Lsn(end),
         };
-        let line = Line {
+        let lineage = Line {
             database: 1,
             timeline: TimelineId(8),
             end: Lsn(900),
-            history: vec![left(1, 100), left(7, 500)],
+            history: vec![entry(1, 100), entry(7, 500)],
         };
         let has = |timeline, began: Option<u64>, end| {
-            line.has(TimelineId(timeline), began.map(Lsn), Lsn(end))
+            lineage.has(TimelineId(timeline), began.map(Lsn), Lsn(end))
         };
         assert!(
             has(7, Some(100), 500),
-            "it ended where the other one went on"
+            "ends exactly at the fork"
         );
-        assert!(!has(7, Some(100), 501), "it has gone on");
+        assert!(!has(7, Some(100), 501), "continues past the fork");
         assert!(has(8, Some(500), 900));
-        assert!(!has(8, Some(600), 900), "another one of the same number");
+        assert!(!has(8, Some(600), 900), "same number, different fork");
         assert!(!has(6, Some(100), 200) && has(1, None, 50));
     }
 }

@@ -1,27 +1,10 @@
-//! `Postgres`: everything we can do to this member's server. Nobody else runs a program, opens PGDATA or writes SQL.
+//! [`Postgres`]: all operations on this member's server. No other module runs PostgreSQL's
+//! binaries, opens PGDATA or issues SQL.
 //!
-//! It holds no rule about the cluster: whether to promote, follow or rewind is decided elsewhere.
-//! What it does hold is the one way a server may start (DESIGN section 5): always with
-//! `standby.signal`, never with a marker of something unfinished, out of recovery only by `promote`.
-//!
-//! | file | what it can do |
-//! |---|---|
-//! | `server` | start as a standby, stop, kill, reload, attach, gate |
-//! | `detach`, `held_replay` | stop receiving; a standby that does not replay what it has |
-//! | `promote` | leave recovery onto exactly one timeline |
-//! | `status` | look: SQL when up, control file when down |
-//! | `refusal`, `processes` | classify SQL errors; observe a server that refuses SQL |
-//! | `session`, `databases`, `logins` | the daemon's sessions and their database; logins to other members |
-//! | `initdb`, `roles` | make a first database and its roles |
-//! | `basebackup`, `clone_in_place`, `swap`, `rewind` | become a copy of, or rejoin, another member |
-//! | `old_server`, `old_facts`, `old_standby`, `old_pace`, `import` | a server that somebody else runs here, and what is taken over of it |
-//! | `backup` | copy itself as archives; hand WAL to the archive again |
-//! | `aside`, `rebuilt` | its data directory moved aside, and back; a copy of the repository in its place |
-//! | `logging`, `mounts` | the server log; directories that are mount points |
-//! | `tablespaces` | what lies outside of the data directory moves with it |
-//! | `slots`, `probe`, `parameters`, `collations`, `end_of_wal`, `flushed`, `line` | what their names say |
-//! | `data_dir`, `config_files`, `hba`, `access`, `conninfo`, `control_data` | files and their words |
-//! | `sql`, `tool`, `supervisor`, `version` | the ways in, and what differs between majors |
+//! This module makes no cluster decisions, such as whether to promote, follow or rewind. It does
+//! enforce how a server starts (`docs/internals/design.md`, section 5): always with
+//! `standby.signal`, never with the marker of an interrupted operation, and it leaves recovery only
+//! through [`Postgres::promote`].
 
 mod access;
 mod archiver;
@@ -119,7 +102,7 @@ use durable_file::Owner;
 use session::Session;
 use status::Observer;
 
-/// This member's server. Cheap to clone; all clones are the same server.
+/// This member's PostgreSQL server. Clones are cheap and share their state.
 #[derive(Clone)]
 pub struct Postgres {
     inner: Arc<Inner>,
@@ -141,37 +124,37 @@ struct Inner {
     upstream_loaded: Mutex<Option<(i32, tokio::time::Instant)>>,
     /// The latest reload was done without SQL, so its hba lines were not validated.
     is_reload_unverified: std::sync::atomic::AtomicBool,
-    /// The control file as last read, and which writing of it that was.
+    /// The cached control data, and the version of the file that it was read from.
     control: Mutex<Option<(data_dir::Written, ControlData)>>,
-    /// One change at a time: a start must not meet a rewind.
+    /// Serializes changes, so that, for example, a start cannot overlap a rewind.
     change: tokio::sync::Mutex<()>,
     swaps: std::sync::atomic::AtomicU64,
-    /// One change of roles at a time: PostgreSQL rejects concurrent updates of a catalog row.
+    /// Serializes role changes: PostgreSQL rejects concurrent updates of a catalog row.
     roles: tokio::sync::Mutex<()>,
-    /// One comparison of slots at a time.
+    /// Serializes the reconciliation of slots.
     slots: tokio::sync::Mutex<()>,
-    /// The postmaster that was told to stop.
+    /// The postmaster that was asked to stop.
     stopping: Mutex<Option<i32>>,
-    /// The gate is open on disk, and the server may not have read that yet.
+    /// `pg_hba.conf` admits clients, but the server may not have reloaded it yet.
     is_opening: std::sync::atomic::AtomicBool,
-    /// A rewound server has not answered yet.
+    /// The directory was rewound, and the server has not accepted a session since.
     is_rewound: std::sync::atomic::AtomicBool,
     probes: probe::Workers,
-    /// What starts went well.
+    /// Which parameters the server did and did not start with.
     trials: Mutex<trial::Trials>,
-    /// Which lines of access it has read.
+    /// Which access rules the server accepted and rejected.
     access: Mutex<access::Access>,
-    /// The version of the installed program, and when that file was written.
+    /// The modification time and version of the installed `postgres` binary.
     installed: Mutex<Option<(std::time::SystemTime, String)>>,
-    /// One check of parameters at a time: it writes a file.
+    /// Serializes parameter validation, which writes a file.
     validating: tokio::sync::Mutex<()>,
     /// Why a backup could not read the data, until the scrubber takes it.
     backup_read_error: Mutex<Option<String>>,
 }
 
 impl Postgres {
-    /// Checks user and programs; touches neither the data directory nor a server. The inputs of the
-    /// configuration files an earlier daemon wrote are taken over.
+    /// Checks the user and the binaries, and loads the configuration inputs saved by an earlier
+    /// daemon process. Touches neither the data directory nor a running server.
     pub async fn open(
         options: PostgresOptions,
         supervisor: Arc<dyn Supervisor>,
@@ -219,17 +202,17 @@ impl Postgres {
         Ok(postgres)
     }
 
-    /// What it was built with.
+    /// The options passed to [`Postgres::open`].
     pub fn options(&self) -> &PostgresOptions {
         &self.inner.options
     }
 
-    /// The major version of the programs.
+    /// The major version of the binaries.
     pub fn major(&self) -> Major {
         self.inner.major
     }
 
-    /// The inputs of the configuration files as last written.
+    /// The inputs from which the configuration files were last written.
     pub fn inputs(&self) -> ConfigInputs {
         lock(&self.inner.inputs).clone()
     }
@@ -255,7 +238,7 @@ impl Postgres {
     }
 }
 
-/// The major version of the programs in a directory, asked as the user that runs them.
+/// The major version of the binaries in `bin_dir`, found by running them as `os_user`.
 ///
 /// # Errors
 /// They cannot be run, or are too old.
@@ -286,7 +269,7 @@ async fn find_major(bin_dir: &Path, owner: Owner) -> Result<Major, Error> {
     }
 }
 
-/// A poisoned lock holds a value that is as good as any: nothing here can panic half-way.
+/// Ignores poisoning: no critical section here can panic halfway through an update.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex
         .lock()

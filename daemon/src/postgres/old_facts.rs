@@ -1,7 +1,7 @@
-//! Everything a take-over must know of the old server, read in one session. Changes nothing.
+//! Reads everything that a takeover needs to know about an unmanaged server, without changing it.
 //!
-//! Values are the ones in force, whatever file they came from; only a recovery target is looked for
-//! in the files, because there it waits for the next start.
+//! Values are those in effect, whichever file set them. Only recovery targets are read from the
+//! files, because they take effect at the next start.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,17 +13,17 @@ use super::sql::Session;
 use super::version::Major;
 use super::{Error, durable_file};
 
-/// One statement; sizes of many databases may take a while.
+/// The timeout of one statement; summing the sizes of many databases can be slow.
 pub(super) const LIMIT: Duration = Duration::from_secs(60);
 
-/// A parameter somebody has set.
+/// A parameter with an explicitly set value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OldParameter {
     /// Its name.
     pub name: String,
     /// Its value, in the parameter's own unit.
     pub value: String,
-    /// Where it was set; none on the command line.
+    /// The file that sets it; `None` for the command line.
     pub file: Option<PathBuf>,
 }
 
@@ -32,9 +32,9 @@ pub struct OldParameter {
 pub struct OldRole {
     /// Its name.
     pub name: String,
-    /// It is a superuser.
+    /// Whether it is a superuser.
     pub is_superuser: bool,
-    /// It may log in.
+    /// Whether it may log in.
     pub can_login: bool,
 }
 
@@ -43,40 +43,40 @@ pub struct OldRole {
 pub struct OldSlot {
     /// Its name.
     pub name: String,
-    /// Logical slots are not on the standbys.
+    /// Whether it is a logical slot. Those do not exist on the standbys.
     pub is_logical: bool,
-    /// Somebody streams through it now.
+    /// Whether a consumer is connected.
     pub is_active: bool,
 }
 
-/// The old server, as it is.
+/// The configuration and state of an unmanaged server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OldFacts {
     /// `server_version_num`.
     pub version_number: u32,
     /// `server_version`.
     pub version: String,
-    /// Of the control file.
+    /// The system identifier from the control file.
     pub system_identifier: u64,
-    /// Size of all databases. Unit: bytes.
+    /// The total size of all databases, in bytes.
     pub bytes: u64,
-    /// WAL since the last checkpoint began. Unit: bytes.
+    /// The bytes of WAL written since the last checkpoint began.
     pub since_checkpoint_bytes: u64,
-    /// It is a standby.
+    /// Whether the server is in recovery.
     pub is_in_recovery: bool,
-    /// Pages carry checksums.
+    /// Whether data checksums are enabled.
     pub has_checksums: bool,
     /// `wal_log_hints`.
     pub has_wal_log_hints: bool,
     /// `wal_level`.
     pub wal_level: String,
-    /// The configured superuser really is one.
+    /// Whether the role in `postgres.superuser` is a superuser.
     pub is_superuser: bool,
     /// `config_file`.
     pub config_file: PathBuf,
     /// `hba_file`.
     pub hba_file: PathBuf,
-    /// Recovery targets in its files.
+    /// Recovery targets set in the configuration files.
     pub recovery_targets: Vec<String>,
     /// Parameters set in files or on the command line.
     pub parameters: Vec<OldParameter>,
@@ -86,19 +86,19 @@ pub struct OldFacts {
     pub ident: Vec<String>,
     /// Replication slots.
     pub slots: Vec<OldSlot>,
-    /// Tablespaces: name and place.
+    /// The name and location of each tablespace.
     pub tablespaces: Vec<(String, PathBuf)>,
-    /// Roles, without PostgreSQL's own.
+    /// Roles, except the predefined `pg_` ones.
     pub roles: Vec<OldRole>,
-    /// Prepared transactions.
+    /// The number of prepared transactions.
     pub prepared: u32,
-    /// Who streams from it: application name and address.
+    /// The application name and address of each replication client.
     pub standbys: Vec<String>,
-    /// Where it is, if it is a standby.
+    /// The replication state, if the server is a standby.
     pub standby: Option<OldStandby>,
-    /// How busy it is, if it is a primary.
+    /// The current activity, if the server is a primary.
     pub pace: OldPace,
-    /// Unlogged tables, as `database.schema.table`: a start in recovery empties them.
+    /// Unlogged tables, as `database.schema.table`. A start in recovery empties them.
     pub unlogged: Vec<String>,
 }
 
@@ -132,7 +132,7 @@ const PARAMETERS: &str = "SELECT name, setting, sourcefile FROM pg_settings \
     OR s.source IN ('client', 'session', 'user', 'database', 'database user', 'global')) \
   ORDER BY name";
 
-/// What the files say of recovery targets; the last line of a name is the one that counts.
+/// Recovery targets in the configuration files. The last line for each name wins.
 const RECOVERY_TARGETS: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_settings \
   WHERE name LIKE 'recovery\\_target%' ORDER BY name, seqno DESC";
 
@@ -155,10 +155,10 @@ const UNLOGGED: &str = "SELECT current_database() || '.' || oid::regclass::text 
   WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1 LIMIT 100";
 
 impl OldServer {
-    /// Reads everything.
+    /// Collects the facts about this server.
     ///
     /// # Errors
-    /// No session as `superuser`, a statement or a file failed.
+    /// Connecting as `superuser`, a query or reading a file failed.
     pub async fn facts(&self, superuser: &str) -> Result<OldFacts, Error> {
         let session = self.connect(superuser).await?;
         let row = session.query_one(LIMIT, GENERAL, &[]).await?;
@@ -167,7 +167,7 @@ impl OldServer {
         let mut facts = OldFacts {
             version_number: unsigned(row.get::<_, i32>("number")),
             version: row.get("version"),
-            // A number above 2^63 is shown as a negative one.
+            // PostgreSQL returns identifiers above 2^63 as negative numbers.
             system_identifier: row.get::<_, i64>("identifier").cast_unsigned(),
             bytes: row.get::<_, i64>("bytes").max(0).cast_unsigned(),
             since_checkpoint_bytes: row.get::<_, i64>("since").max(0).cast_unsigned(),
@@ -189,8 +189,8 @@ impl OldServer {
         } else {
             facts.pace = old_pace::read(&session, Major(facts.major())).await?;
             for row in session.query(LIMIT, DATABASES, &[]).await? {
-                let one = self.connect_to(superuser, row.get(0)).await?;
-                let found = one.query(LIMIT, UNLOGGED, &[]).await?;
+                let database_session = self.connect_to(superuser, row.get(0)).await?;
+                let found = database_session.query(LIMIT, UNLOGGED, &[]).await?;
                 facts
                     .unlogged
                     .extend(found.iter().map(|row| row.get::<_, String>(0)));
@@ -211,12 +211,12 @@ impl OldFacts {
         }
         for row in session.query(LIMIT, RECOVERY_TARGETS, &[]).await? {
             let (name, value): (String, String) = (row.get(0), row.get(1));
-            let says_nothing = match name.as_str() {
+            let is_neutral = match name.as_str() {
                 "recovery_target_timeline" => value == "latest",
                 "recovery_target_action" | "recovery_target_inclusive" => true,
                 _ => value.is_empty(),
             };
-            if !says_nothing {
+            if !is_neutral {
                 self.recovery_targets.push(format!("{name} = '{value}'"));
             }
         }
@@ -228,8 +228,8 @@ impl OldFacts {
             });
         }
         for row in session.query(LIMIT, TABLESPACES, &[]).await? {
-            let place: String = row.get(1);
-            self.tablespaces.push((row.get(0), PathBuf::from(place)));
+            let location: String = row.get(1);
+            self.tablespaces.push((row.get(0), PathBuf::from(location)));
         }
         for row in session.query(LIMIT, ROLES, &[]).await? {
             self.roles.push(OldRole {
@@ -245,14 +245,14 @@ impl OldFacts {
     }
 }
 
-/// The lines of a file that say something.
+/// The lines of a file, without blank lines and comments.
 fn lines_of(path: &Path) -> Result<Vec<String>, Error> {
     let text = durable_file::read_lossy(path)?.unwrap_or_default();
-    let says = |line: &&str| !line.is_empty() && !line.starts_with('#');
+    let is_significant = |line: &&str| !line.is_empty() && !line.starts_with('#');
     Ok(text
         .lines()
         .map(str::trim)
-        .filter(says)
+        .filter(is_significant)
         .map(str::to_owned)
         .collect())
 }

@@ -1,4 +1,4 @@
-//! How busy an old server is, for the estimate of the gap. Changes nothing, and takes a second.
+//! Samples an unmanaged server's activity for one second, to estimate the downtime of a takeover.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use super::old_facts::LIMIT;
 use super::sql::Session;
 use super::version::Major;
 
-/// What a stop of the server has to deal with.
+/// The load that determines how long a shutdown takes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OldPace {
-    /// Sessions of clients.
+    /// The number of client sessions.
     pub sessions: u32,
-    /// How long its checkpoints synced files, on average since its statistics began.
+    /// The mean sync time of a checkpoint since the statistics were reset.
     pub mean_sync: Duration,
-    /// WAL written now. Unit: bytes a second.
+    /// The current WAL write rate, in bytes per second.
     pub wal_bytes_per_second: u64,
 }
 
-/// Between the two looks at the end of WAL.
+/// The time between the two samples of the WAL position.
 const SECOND: Duration = Duration::from_secs(1);
 
 const SESSIONS: &str = "SELECT count(*) FROM pg_stat_activity \
@@ -34,7 +34,7 @@ const OF_CHECKPOINTER: &str = "SELECT (sync_time / greatest(num_timed + num_requ
 const OF_WRITER: &str = "SELECT (checkpoint_sync_time / \
   greatest(checkpoints_timed + checkpoints_req, 1))::float8 FROM pg_stat_bgwriter";
 
-/// Reads it from a primary of this major.
+/// Samples a primary of this major version.
 pub(super) async fn read(session: &Session, major: Major) -> Result<OldPace, Error> {
     let sync = match major.has_checkpointer_statistics() {
         true => OF_CHECKPOINTER,

@@ -1,8 +1,7 @@
-//! A PostgreSQL that runs in our place and that nobody of ours started: found, looked at, asked to
-//! stop. What is read from it is in `old_facts`.
+//! Finds, connects to, stops and restarts a PostgreSQL server that clusterd did not start.
 //!
-//! The surprise: nothing here goes through the guard. A guard calls such a server foreign and kills
-//! it, so a take-over must be over with it before a guard exists.
+//! Nothing here uses the guard. The guard kills any server in the data directory that it did not
+//! start, so a takeover must stop this server before the guard starts.
 
 use std::fs;
 use std::io;
@@ -19,20 +18,20 @@ use super::session::superuser_options;
 use super::sql::Session;
 use super::{Error, Major, durable_file, logging, tool, version};
 
-/// How often a wait looks again: it is part of the gap that clients see.
+/// The polling interval. It adds to the downtime that clients see.
 const STEP: Duration = Duration::from_millis(2);
 
-/// One attempt to connect.
+/// The timeout of one connection attempt.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
-/// A live postmaster of somebody else's in our data directory.
+/// A running postmaster in our data directory that clusterd did not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OldServer {
     /// Its process id.
     pub pid: i32,
     /// Its port.
     pub port: u16,
-    /// Where its Unix socket lies; none when it has none.
+    /// The directory of its Unix socket, if it has one.
     pub socket_dir: Option<PathBuf>,
     /// The command line it was started with.
     pub command_line: Vec<String>,
@@ -43,19 +42,19 @@ pub struct OldServer {
 }
 
 impl OldServer {
-    /// Looks for a live postmaster in a data directory; reads small files only.
+    /// Finds a running postmaster in a data directory. Reads only small files.
     ///
-    /// A `postmaster.pid` whose process is gone, or works in another directory, is a left-over. One
-    /// whose process may not be looked at counts as alive.
+    /// `postmaster.pid` is stale if its process has exited or has another working directory. A
+    /// process that we are not permitted to inspect counts as running.
     ///
     /// # Errors
-    /// `postmaster.pid` is there and cannot be read.
+    /// `postmaster.pid` exists but cannot be read.
     pub fn find(data_dir: &Path) -> Result<Option<OldServer>, Error> {
         let path = data_dir.join("postmaster.pid");
         let text = match durable_file::read(&path) {
             Ok(Some(text)) => text,
             Ok(None) => return Ok(None),
-            // Below a file, or not a directory at all: no server runs there.
+            // The path is not a directory, so no server runs there.
             Err(Error::File { source, .. }) if source.kind() == io::ErrorKind::NotADirectory => {
                 return Ok(None);
             }
@@ -63,7 +62,7 @@ impl OldServer {
         };
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         let line = |number: usize| lines.get(number).copied().unwrap_or_default();
-        // Negative: a single-user run, which is no postmaster.
+        // A negative PID means single-user mode, which has no postmaster.
         let Some(pid) = line(0).parse::<i32>().ok().filter(|pid| *pid > 1) else {
             return Ok(None);
         };
@@ -84,12 +83,12 @@ impl OldServer {
         }))
     }
 
-    /// Whether `other` is the same process, looked at another time.
+    /// Whether `other` describes the same process.
     pub fn is_same_process(&self, other: &OldServer) -> bool {
         (self.pid, self.start_time) == (other.pid, other.start_time)
     }
 
-    /// Whether the very process still exists.
+    /// Whether this process, and not just its PID, still exists.
     pub fn is_alive(&self) -> bool {
         start_time(self.pid) == Some(self.start_time)
     }
@@ -98,7 +97,7 @@ impl OldServer {
         &self.data_dir
     }
 
-    /// A session as superuser over its own socket, without any limit of the server's.
+    /// Opens a superuser session over the server's socket, with no statement timeout.
     pub(super) async fn connect(&self, superuser: &str) -> Result<Session, Error> {
         match self.connect_to(superuser, "postgres").await {
             // The database `postgres` may have been dropped or closed.
@@ -107,7 +106,7 @@ impl OldServer {
         }
     }
 
-    /// The same in another database.
+    /// Opens a superuser session in `database`.
     pub(super) async fn connect_to(
         &self,
         superuser: &str,
@@ -130,10 +129,10 @@ impl OldServer {
         Session::open(&config, CONNECT_LIMIT).await
     }
 
-    /// One checkpoint, so that the one of the stop has little to do; how long it took.
+    /// Runs a checkpoint so that the shutdown checkpoint has little to write. Returns its duration.
     ///
     /// # Errors
-    /// No session, or not within `limit`.
+    /// The connection failed, or the checkpoint did not finish within `limit`.
     pub async fn checkpoint(&self, superuser: &str, limit: Duration) -> Result<Duration, Error> {
         let session = self.connect(superuser).await?;
         let begin = Instant::now();
@@ -190,7 +189,7 @@ impl OldServer {
             }
             if begin.elapsed() > limit {
                 return Err(Error::TimedOut {
-                    what: "the restart of the old server",
+                    what: "restarting the old server",
                     limit,
                 });
             }
@@ -203,14 +202,15 @@ impl OldServer {
         })
     }
 
-    /// A fast stop; returns when no process works in the directory any more.
+    /// Requests a fast shutdown and waits until no process is left in the data directory.
     ///
     /// # Errors
-    /// The signal was refused, or processes are left after `limit`: the stop then goes on by itself.
+    /// The signal could not be sent, or processes remain after `limit`. In the latter case the
+    /// shutdown continues.
     pub async fn stop(&self, limit: Duration) -> Result<(), Error> {
         if self.is_alive() {
             kill(Pid::from_raw(self.pid), Signal::SIGINT).map_err(|error| Error::File {
-                verb: "send SIGINT to the process of",
+                verb: "send SIGINT to the process in",
                 path: self.data_dir.join("postmaster.pid"),
                 source: error.into(),
             })?;
@@ -219,16 +219,16 @@ impl OldServer {
         while self.is_alive() {
             if begin.elapsed() > limit {
                 return Err(Error::TimedOut {
-                    what: "the stop of the old server",
+                    what: "stopping the old server",
                     limit,
                 });
             }
             sleep(STEP).await;
         }
-        // The postmaster ends last, except when it was killed.
+        // The postmaster exits last, unless it was killed.
         while let Some(pid) = any_process_in(&self.data_dir) {
             if begin.elapsed() > limit {
-                let why = format!("process {pid} still works in {}", self.data_dir.display());
+                let why = format!("process {pid} is still running in {}", self.data_dir.display());
                 return Err(Error::Unusable { why });
             }
             sleep(STEP).await;
@@ -237,11 +237,11 @@ impl OldServer {
     }
 }
 
-/// Field 22 of `/proc/PID/stat`: with it a process id names one process for ever. None: no such
-/// process, or it is a zombie.
+/// Field 22 of `/proc/PID/stat`, which together with the PID identifies a process uniquely. `None`
+/// if the process does not exist or is a zombie.
 fn start_time(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name may hold anything, also blanks and brackets: the fields begin after the last one.
+    // The process name may contain spaces and parentheses, so the fields start after the last `)`.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     if matches!(fields.first(), Some(&("Z" | "X"))) {
         return None;
@@ -249,42 +249,43 @@ fn start_time(pid: i32) -> Option<u64> {
     fields.get(19)?.parse().ok()
 }
 
-/// Whether a process works in a directory; one that may not be looked at counts as if it did.
+/// Whether `directory` is the process's working directory. True if we are not permitted to check.
 fn works_in(pid: i32, directory: &Path) -> bool {
-    let place = |path: &Path| path.metadata().map(|meta| (meta.dev(), meta.ino()));
+    let file_id = |path: &Path| path.metadata().map(|meta| (meta.dev(), meta.ino()));
     match (
-        place(Path::new(&format!("/proc/{pid}/cwd"))),
-        place(directory),
+        file_id(Path::new(&format!("/proc/{pid}/cwd"))),
+        file_id(directory),
     ) {
-        (Ok(its), Ok(ours)) => its == ours,
+        (Ok(cwd), Ok(expected)) => cwd == expected,
         (Err(error), _) if error.kind() == io::ErrorKind::NotFound => false,
         (Err(_), _) | (_, Err(_)) => true,
     }
 }
 
 fn any_process_in(directory: &Path) -> Option<i32> {
-    let ours = directory.metadata().ok()?;
+    let expected = directory.metadata().ok()?;
     fs::read_dir("/proc")
         .ok()?
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
         .find(|pid| {
             fs::metadata(format!("/proc/{pid}/cwd"))
-                .is_ok_and(|its| (its.dev(), its.ino()) == (ours.dev(), ours.ino()))
+                .is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == (expected.dev(), expected.ino()))
         })
 }
 
-/// The directory of its first socket, as line five of `postmaster.pid` has it: a relative one (Patroni's own
-/// samples have `..`) counts from the data directory, where a postmaster works; `@` is no directory.
-fn socket_dir(data_dir: &Path, written: &str) -> Option<PathBuf> {
-    match written {
+/// Interprets line five of `postmaster.pid`, the first socket directory. A relative path (Patroni's
+/// samples use `..`) is relative to the data directory, the postmaster's working directory. A
+/// leading `@` names an abstract socket.
+fn socket_dir(data_dir: &Path, line: &str) -> Option<PathBuf> {
+    match line {
         "" => None,
         name if name.starts_with('@') => Some(PathBuf::from(name)),
         path => Some(data_dir.join(path)),
     }
 }
 
-/// `postmaster.opts`: the program and its arguments, each but the first in double quotes.
+/// Parses `postmaster.opts`: the binary, followed by its arguments in double quotes.
 fn started_with(data_dir: &Path) -> Vec<String> {
     let text = durable_file::read(&data_dir.join("postmaster.opts"))
         .ok()
@@ -298,7 +299,7 @@ fn started_with(data_dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// The unit whose own control group it is in.
+/// The systemd service whose control group directly contains the process.
 fn unit_of(pid: i32) -> Option<String> {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     text.lines()
@@ -313,41 +314,41 @@ mod tests {
 
     #[test]
     fn a_pid_file_of_a_process_elsewhere_is_a_left_over() {
-        let place = tempfile::tempdir().expect("a directory");
-        assert_eq!(OldServer::find(place.path()).expect("looked"), None);
-        let file = place.path().join("postmaster.pid");
+        let directory = tempfile::tempdir().expect("temporary directory");
+        assert_eq!(OldServer::find(directory.path()).expect("find"), None);
+        let file = directory.path().join("postmaster.pid");
         let own = std::process::id();
         fs::write(&file, format!("{own}\n/somewhere\n1\n5433\n/tmp\n")).expect("written");
         assert_eq!(
-            OldServer::find(place.path()).expect("looked"),
+            OldServer::find(directory.path()).expect("find"),
             None,
-            "this test does not work in that directory"
+            "the test process has another working directory"
         );
         fs::write(&file, "999999999\n/x\n").expect("written");
-        assert_eq!(OldServer::find(place.path()).expect("looked"), None);
+        assert_eq!(OldServer::find(directory.path()).expect("find"), None);
         fs::write(&file, "-5\n/x\n").expect("written");
-        assert_eq!(OldServer::find(place.path()).expect("looked"), None);
+        assert_eq!(OldServer::find(directory.path()).expect("find"), None);
     }
 
     #[test]
     fn a_process_that_works_there_is_found_with_port_and_socket() {
-        let place = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().expect("temporary directory");
         let mut child = std::process::Command::new("sleep")
             .arg("60")
-            .current_dir(place.path())
+            .current_dir(directory.path())
             .spawn()
-            .expect("a process");
+            .expect("spawn sleep");
         let text = format!("{}\n/x\n1\n5433\n/run/x\nlocalhost\n", child.id());
-        fs::write(place.path().join("postmaster.pid"), text).expect("written");
+        fs::write(directory.path().join("postmaster.pid"), text).expect("written");
         fs::write(
-            place.path().join("postmaster.opts"),
+            directory.path().join("postmaster.opts"),
             "/usr/bin/postgres \"-D\" \"/a b\" \"-c\" \"port=5433\"\n",
         )
         .expect("written");
-        let found = OldServer::find(place.path()).expect("looked");
-        child.kill().expect("ours");
-        child.wait().expect("ours");
-        let found = found.expect("it is there");
+        let found = OldServer::find(directory.path()).expect("find");
+        child.kill().expect("child process");
+        child.wait().expect("child process");
+        let found = found.expect("the server is found");
         assert_eq!(
             (found.port, found.socket_dir.clone()),
             (5433, Some("/run/x".into()))

@@ -1,8 +1,7 @@
-//! What a take-over must know of an old server that is a standby: where its WAL is, whom it follows.
-//! Changes nothing.
+//! Reads the WAL position and the upstream of an unmanaged standby.
 //!
-//! The surprise: `streaming` alone proves little, because it is true for moments on a standby whose WAL
-//! has left its primary's. Proof is replay that moves on while it streams.
+//! The status `streaming` alone proves little, because a diverged standby also shows it briefly.
+//! The proof is that replay advances while the standby streams.
 
 use std::path::Path;
 
@@ -14,18 +13,18 @@ use super::data_dir::STANDBY_SIGNAL;
 use super::old_facts::LIMIT;
 use super::sql::Session;
 
-/// Where an old standby is.
+/// The replication state of an unmanaged standby.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OldStandby {
     /// The newest timeline its WAL is known to be on.
     pub timeline: TimelineId,
     /// `pg_last_wal_replay_lsn()`.
     pub replayed: Lsn,
-    /// It receives WAL now.
+    /// Whether it is streaming WAL.
     pub is_streaming: bool,
-    /// Whom it follows, `host:port`, while it is connected.
+    /// Its upstream as `host:port`, while it is connected.
     pub upstream: Option<String>,
-    /// `standby.signal` is in its directory.
+    /// Whether its data directory contains `standby.signal`.
     pub has_signal: bool,
 }
 
@@ -37,7 +36,7 @@ const STANDBY: &str = "SELECT coalesce((SELECT status = 'streaming' FROM pg_stat
     (SELECT min_recovery_end_timeline FROM pg_control_recovery()))::int8 AS timeline, \
   pg_last_wal_replay_lsn()::text AS replayed";
 
-/// Reads it from a server in recovery.
+/// Queries a server in recovery.
 pub(super) async fn read(session: &Session, data_dir: &Path) -> Result<OldStandby, Error> {
     let row = session.query_one(LIMIT, STANDBY, &[]).await?;
     let timeline = u32::try_from(row.get::<_, i64>("timeline")).unwrap_or(0);

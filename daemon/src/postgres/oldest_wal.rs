@@ -1,4 +1,4 @@
-//! Since where this server keeps WAL: what a standby that lacks more can never be sent.
+//! The oldest WAL that this server retains. A standby that needs earlier WAL cannot stream from it.
 
 use std::fs;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use tokio::time::Instant;
 use super::status::Observer;
 use super::{Error, Postgres};
 
-/// How often the directory is listed. WAL is dropped at checkpoints, which are rarer.
+/// How often `pg_wal` is listed. WAL is removed at checkpoints, which are less frequent.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 impl Postgres {
-    /// Where the oldest segment in `pg_wal` begins, as of the last [`LOOK_EVERY`].
+    /// The start of the oldest segment in `pg_wal`, cached for [`REFRESH_INTERVAL`].
     pub(super) async fn oldest_wal(&self, observer: &mut Observer) -> Result<Option<Lsn>, Error> {
-        if let Some((oldest, looked)) = observer.oldest_wal
-            && looked.elapsed() < LOOK_EVERY
+        if let Some((oldest, checked_at)) = observer.oldest_wal
+            && checked_at.elapsed() < LOOK_EVERY
         {
             return Ok(Some(oldest));
         }
@@ -26,11 +26,11 @@ impl Postgres {
         };
         observer.segment_bytes = Some(segment_bytes);
         let oldest = self
-            .on_disk(move |it| {
-                let names = fs::read_dir(it.data_path("pg_wal")).into_iter().flatten();
+            .on_disk(move |postgres| {
+                let names = fs::read_dir(postgres.data_path("pg_wal")).into_iter().flatten();
                 let names = names
                     .flatten()
-                    .filter_map(|it| it.file_name().into_string().ok());
+                    .filter_map(|entry| entry.file_name().into_string().ok());
                 names
                     .filter_map(|name| begin_of(&name, segment_bytes))
                     .min()
@@ -41,7 +41,7 @@ impl Postgres {
     }
 }
 
-/// Where the segment of this name begins; none: it is no segment's name.
+/// The start LSN of a segment. `None` if `name` is not a segment file name.
 fn begin_of(name: &str, segment_bytes: u64) -> Option<Lsn> {
     if name.len() != 24 || !name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;

@@ -1,7 +1,7 @@
-//! What the façade is told by its owner: places, names, roles, and what a configuration is made of.
+//! The options of [`Postgres`](super::Postgres) and the inputs of its configuration files.
 //!
-//! No config file is read here; the runtime builds these values. Passwords are `Secret`s, so that
-//! no log line and no error can print one.
+//! The runtime builds these values; no config file is read here. Passwords are [`Secret`]s, so that
+//! they cannot appear in logs or errors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::access::AccessLines;
 use super::first_data::FirstData;
 
-/// A text that must never be printed.
+/// A string that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
@@ -25,7 +25,7 @@ impl Secret {
         Self(text.into())
     }
 
-    /// The text itself, for the one place that must write it.
+    /// The plain text, for code that must write it out.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -42,7 +42,7 @@ impl fmt::Debug for Secret {
 pub struct Role {
     /// Its name.
     pub name: String,
-    /// Its password, in clear; only its SCRAM verifier ever reaches SQL.
+    /// Its plain-text password. Only the SCRAM verifier is sent in SQL.
     pub password: Secret,
 }
 
@@ -58,7 +58,7 @@ pub struct AppDatabase {
 /// How replication and rewind connections between members are encrypted.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicationTls {
-    /// libpq's `sslmode`; none leaves libpq's default.
+    /// libpq's `sslmode`; `None` for libpq's default.
     pub sslmode: Option<String>,
     /// `sslrootcert`.
     pub root_certificate: Option<PathBuf>,
@@ -66,45 +66,47 @@ pub struct ReplicationTls {
     pub certificate: Option<PathBuf>,
     /// `sslkey`.
     pub key: Option<PathBuf>,
-    /// Other parameters of a connection string; they win over ours.
+    /// Additional connection parameters. They override ours.
     pub more: BTreeMap<String, String>,
 }
 
-/// Who may be let in by hba for replication and rewind.
+/// A member that `pg_hba.conf` admits for replication and rewind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberAddress {
     /// The member.
     pub member: MemberName,
-    /// Its addresses; when it is only known by name, `host_name` is used.
+    /// Its IP addresses. If it is known only by name, `host_name` is used.
     pub addresses: Vec<IpAddr>,
     /// A host name. `pg_hba.conf` gets the addresses that it resolves to.
     pub host_name: Option<String>,
 }
 
-/// Everything the façade needs to know that does not change while it lives.
+/// The settings of [`Postgres`](super::Postgres) that are fixed for its lifetime.
 #[derive(Clone, Debug)]
 pub struct PostgresOptions {
     /// This member's name.
     pub member: MemberName,
-    /// Where `postgres`, `initdb`, `pg_rewind`… are.
+    /// The directory of `postgres`, `initdb`, `pg_rewind` and the other binaries.
     pub bin_dir: PathBuf,
     /// PGDATA.
     pub data_dir: PathBuf,
     /// A separate directory for WAL; `pg_wal` is then a symbolic link to it.
     pub wal_dir: Option<PathBuf>,
-    /// Where tablespaces of other members lie here: their path, ours. Others keep their path.
+    /// Tablespace mappings, as pairs of the path on other members and the local path. Unmapped
+    /// tablespaces keep their path.
     pub tablespace_map: Vec<(PathBuf, PathBuf)>,
-    /// Our own directory, outside PGDATA: configuration files, passfile, markers, output of PostgreSQL.
+    /// The daemon's directory outside PGDATA, for configuration files, the passfile, markers and
+    /// PostgreSQL's output.
     pub state_dir: PathBuf,
-    /// Where the Unix socket lies.
+    /// The directory of the Unix socket.
     pub socket_dir: PathBuf,
     /// `listen_addresses`.
     pub listen_addresses: Vec<String>,
     /// `port`.
     pub port: u16,
-    /// The operating system's user that PostgreSQL runs as.
+    /// The operating system user that PostgreSQL runs as.
     pub os_user: String,
-    /// The superuser the daemon connects as, over the socket, by `peer`.
+    /// The superuser that the daemon connects as, over the Unix socket with `peer` authentication.
     pub superuser: String,
     /// The superuser's password, for connections over TCP; set at initdb.
     pub superuser_password: Option<Secret>,
@@ -116,17 +118,18 @@ pub struct PostgresOptions {
     pub app: Option<AppDatabase>,
     /// Encryption between members.
     pub replication_tls: ReplicationTls,
-    /// `archive_command` of every server here; none leaves archiving to nobody.
+    /// `archive_command` in every role; `None` disables archiving.
     pub archive_command: Option<String>,
     /// Whether a promoted server submits its complete segments to the archiver again.
     pub resubmits_wal: bool,
-    /// The beginning of a `restore_command` that runs the operator's own.
+    /// The prefix of a `restore_command` that wraps the operator's own command.
     pub external_restore_command: Option<String>,
-    /// What fetches a file of archived WAL: the beginning of a `restore_command`; none where nothing can be read.
+    /// The prefix of a `restore_command` that fetches archived WAL; `None` if there is no readable
+    /// archive.
     pub fetch_command: Option<String>,
-    /// The same, of what the cluster that this one follows has archived.
+    /// Like `fetch_command`, for the archive of the cluster that this standby cluster follows.
     pub fetch_followed: Option<String>,
-    /// Those of the member's config file.
+    /// PostgreSQL parameters from the member's config file.
     pub parameters: BTreeMap<String, String>,
     /// `--wal-segsize` of a new cluster, in MiB.
     pub wal_segment_mb: u32,
@@ -134,24 +137,24 @@ pub struct PostgresOptions {
     pub locale: String,
     /// `--encoding` of a new cluster.
     pub encoding: String,
-    /// What else its first data is made of.
+    /// The other bootstrap options of a new cluster.
     pub first: FirstData,
-    /// Lines of `pg_hba.conf` for clients, used while the gate is open.
+    /// Lines of `pg_hba.conf` for clients, used while the server is open to them.
     pub hba_lines: Vec<String>,
-    /// How much divergent WAL may be set aside before a rewind, in bytes.
+    /// The maximum total size of divergent WAL saved before rewinds, in bytes.
     pub divergent_wal_cap_bytes: u64,
-    /// `--max-rate` of a basebackup, in kilobytes a second.
+    /// `--max-rate` of a clone, in kilobytes per second.
     pub clone_rate_kb: Option<u32>,
-    /// What the source of a clone compresses with on the way; from 15 on.
+    /// The server-side compression method of a clone (PostgreSQL 15 and later).
     pub clone_compression: Option<String>,
-    /// A program that makes a copy before a server is asked for one, and its first arguments; empty: none.
+    /// A command and its leading arguments that is tried before pg_basebackup. Empty for none.
     pub clone_command: Vec<String>,
-    /// More options of pg_basebackup.
+    /// Additional pg_basebackup options.
     pub clone_options: Vec<String>,
 }
 
 impl PostgresOptions {
-    /// Options with the defaults of a new cluster; the rest is set field by field.
+    /// Options with the defaults of a new cluster.
     pub fn new(
         member: MemberName,
         bin_dir: PathBuf,
@@ -212,17 +215,18 @@ pub struct Upstream {
     pub incarnation: Incarnation,
     /// Our slot on the upstream.
     pub slot: Option<String>,
-    /// Only to fetch what a sealed member has more: under a name that no rule can hold.
+    /// Set when the connection only fetches missing WAL from another standby during a failover. It
+    /// then uses an application name that no sync quorum can contain.
     #[serde(default)]
     pub is_forward: bool,
-    /// It is followed without a line to it: its WAL comes from the archive.
+    /// Set when the upstream is only recorded and not connected to; its WAL comes from the archive.
     #[serde(default)]
     pub only_named: bool,
 }
 
 impl Upstream {
-    /// The name under which our walreceiver shows itself: `member~incarnation~epoch`, or one that is
-    /// none of a member's.
+    /// The `application_name` of our WAL receiver: `member~incarnation~epoch`, or a name that no
+    /// member can have if the connection must not count as a synchronous standby.
     pub fn application_name(&self, own: &MemberName) -> String {
         if self.member.as_str() == standby_cluster::REMOTE {
             return format!("_standby-cluster~{own}~{}", self.epoch);
@@ -239,7 +243,7 @@ impl Upstream {
     }
 }
 
-/// Whether clients may connect.
+/// Whether `pg_hba.conf` admits clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Gate {
     /// Only the daemon, and members for replication and rewind.
@@ -251,33 +255,35 @@ pub enum Gate {
 /// What the configuration files are generated from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigInputs {
-    /// Where to stream from; none = sealed or primary.
+    /// The server to stream from; `None` on a primary or a detached standby.
     pub upstream: Option<Upstream>,
     /// `synchronous_standby_names`, as text.
     pub sync_names: String,
-    /// The rule `sync_names` was made from; 0 = none, the fence.
+    /// The sync quorum that `sync_names` was generated from; 0 if none has been set and
+    /// `sync_names` is [`FENCE`].
     #[serde(default)]
     pub rule: RuleId,
     /// Whether clients may connect.
     pub gate: Gate,
-    /// The cluster's parameters for this role; those of the member's config file win over them.
+    /// The cluster-wide parameters for this role. The member's config file overrides them.
     pub parameters: BTreeMap<String, String>,
-    /// What is set for this member at run time; it wins over all others.
+    /// The parameters set for this member at runtime. They override all others.
     #[serde(default)]
     pub member_parameters: BTreeMap<String, String>,
-    /// The cluster's lines of access for this role, used while the gate is open.
+    /// The cluster-wide access rules for this role, used while the server is open to clients.
     #[serde(default)]
     pub access: AccessLines,
-    /// The other members, for hba.
+    /// The other members, for `pg_hba.conf`.
     pub members: Vec<MemberAddress>,
     /// `restore_command`; cleared by `detach`.
     pub restore_command: Option<String>,
     /// `archive_command`, when archiving is on.
     pub archive_command: Option<String>,
-    /// Whether sessions open on a standby survive its promotion (DESIGN section 7).
+    /// Whether sessions on a standby survive its promotion (`docs/internals/design.md`, section 7).
     #[serde(default)]
     pub keeps_sessions: bool,
-    /// No apply delay, whatever the parameters say: somebody needs what lies here.
+    /// Disables the apply delay regardless of the parameters, because the WAL on this standby is
+    /// needed now.
     #[serde(default)]
     pub replays_at_once: bool,
 }
@@ -286,7 +292,7 @@ pub use cluster_core::model::confirmation::FENCE;
 use cluster_core::model::confirmation::SyncName;
 
 impl Default for ConfigInputs {
-    /// Sealed: no upstream, the fence in force, the gate closed.
+    /// An isolated server: no upstream, no commit acknowledged, no clients admitted.
     fn default() -> Self {
         Self {
             upstream: None,
@@ -308,13 +314,13 @@ impl Default for ConfigInputs {
 /// How a running server is asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopMode {
-    /// Sessions end, then a shutdown checkpoint.
+    /// Terminates sessions, then writes a shutdown checkpoint.
     Fast,
-    /// At once; recovery at the next start.
+    /// Exits at once; the next start runs crash recovery.
     Immediate,
 }
 
-/// How far a long copy has come.
+/// The progress of a clone or backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// Bytes written so far.
@@ -323,7 +329,7 @@ pub struct Progress {
     pub total_bytes: Option<u64>,
 }
 
-/// Time limits of the façade's own waits.
+/// Timeouts of operations on the server.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// One statement of `observe`.

@@ -1,7 +1,8 @@
-//! What would take effect with the next start of the server.
+//! Finds the changes that are waiting for a restart.
 //!
-//! The surprise: of what recovery does not lower, PostgreSQL knows only the value it was started with. Which
-//! lower one is wanted, and whether a start would do, is found out here.
+//! For parameters that recovery requires to be at least the primary's, PostgreSQL knows only the
+//! value that it was started with. This module determines whether a lower value is configured, and
+//! whether a restart is enough to apply it.
 
 use cluster_core::model::member::{Pending, PendingRestart, SERVER_VERSION};
 
@@ -10,18 +11,20 @@ use super::lowering::Least;
 use super::{Error, Postgres, lock, sql, version};
 
 impl Postgres {
-    /// Parameters that wait for a start, and a minor version that is installed and does not run.
+    /// The parameters that wait for a restart, and a minor version that is installed but not yet
+    /// running.
     pub async fn pending_restart(&self) -> Result<Pending, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
         let rows = session.query(limit, sql::PENDING_RESTART, &[]).await?;
         let wanted = self.user_parameters(&self.inputs());
-        // It goes on saying so when the new value was taken away again before it took effect.
-        let waits = rows.iter().filter(|row| {
+        // PostgreSQL keeps reporting `pending_restart` after a change was removed before it took
+        // effect.
+        let pending = rows.iter().filter(|row| {
             let name: String = row.get("name");
             wanted.contains_key(&name) || !row.get::<_, bool>("is_default")
         });
-        let mut what: Vec<PendingRestart> = waits
+        let mut changes: Vec<PendingRestart> = pending
             .map(|row| {
                 let name: String = row.get("name");
                 let default: Option<String> = row.get("default");
@@ -36,25 +39,25 @@ impl Postgres {
             .collect();
         let runs_with = self.runs_with().await?;
         self.note_runs_with(&runs_with)?;
-        self.add_lowered(&mut what, &runs_with).await?;
-        self.note_in_force(|name| what.iter().any(|it| it.name == name))?;
+        self.add_lowered(&mut changes, &runs_with).await?;
+        self.note_in_force(|name| changes.iter().any(|change| change.name == name))?;
         let row = session.query_one(limit, sql::SERVER_START, &[]).await?;
-        let runs: String = row.get("version");
+        let running_version: String = row.get("version");
         if let Some(installed) = self.installed_version().await
-            && installed != runs
+            && installed != running_version
         {
-            what.push(PendingRestart {
+            changes.push(PendingRestart {
                 name: SERVER_VERSION.to_owned(),
-                from: runs,
+                from: running_version,
                 to: installed,
                 is_held: false,
             });
         }
-        what.extend(self.slots_to_begin_with());
+        changes.extend(self.slots_to_begin_with());
         let started: i64 = row.get("started");
         Ok(Pending {
             of_unix_ms: u64::try_from(started).unwrap_or_default(),
-            what,
+            what: changes,
             runs_with: runs_with
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value))
@@ -62,14 +65,14 @@ impl Postgres {
         })
     }
 
-    /// What the running server has of the parameters that recovery does not lower.
+    /// The running server's values of the recovery parameters.
     pub(super) async fn runs_with(&self) -> Result<Least, Error> {
         let names = RECOVERY_PARAMETERS.map(|(name, _)| name);
         let session = self.session().await?;
-        let asked: Vec<&str> = names.to_vec();
+        let queried: Vec<&str> = names.to_vec();
         let limit = self.limits().observe;
         let rows = session
-            .query(limit, sql::RECOVERY_PARAMETERS_IN_FORCE, &[&asked])
+            .query(limit, sql::RECOVERY_PARAMETERS_IN_FORCE, &[&queried])
             .await?;
         let values = rows.iter().filter_map(|row| {
             let (name, value): (String, i64) = (row.get("name"), row.get("value"));
@@ -79,10 +82,11 @@ impl Postgres {
         Ok(values.collect())
     }
 
-    /// Those that are wanted lower, with whether a start alone would lower them.
+    /// Adds the recovery parameters that are configured lower, noting whether a restart alone would
+    /// lower them.
     async fn add_lowered(
         &self,
-        what: &mut Vec<PendingRestart>,
+        changes: &mut Vec<PendingRestart>,
         runs_with: &Least,
     ) -> Result<(), Error> {
         let lowered = self.lowered(runs_with);
@@ -91,32 +95,32 @@ impl Postgres {
         }
         let recorded = self.control_data().await?.recovery_parameters;
         for (name, to) in lowered {
-            what.retain(|it| it.name != name);
-            what.push(PendingRestart {
+            changes.retain(|change| change.name != name);
+            changes.push(PendingRestart {
                 name: name.to_owned(),
                 from: runs_with[name].to_string(),
                 to: to.to_string(),
                 is_held: recorded.get(name).is_some_and(|recorded| to < *recorded),
             });
         }
-        what.sort_by(|left, right| left.name.cmp(&right.name));
+        changes.sort_by(|left, right| left.name.cmp(&right.name));
         Ok(())
     }
 
-    /// As the installed program says it, in the words of `server_version`. None when it says nothing, as
-    /// in the middle of an installation.
+    /// The version of the installed binary, in the format of `server_version`. `None` if the binary
+    /// does not report one, for example during a package upgrade.
     async fn installed_version(&self) -> Option<String> {
         let program = self.program("postgres");
-        let changed = tokio::task::spawn_blocking(move || program.metadata()?.modified());
-        let changed = changed.await.ok()?.ok()?;
-        if let Some((then, version)) = &*lock(&self.inner.installed)
-            && *then == changed
+        let modified = tokio::task::spawn_blocking(move || program.metadata()?.modified());
+        let modified = modified.await.ok()?.ok()?;
+        if let Some((cached_at, version)) = &*lock(&self.inner.installed)
+            && *cached_at == modified
         {
             return Some(version.clone());
         }
-        let said = self.read_tool("postgres", &["-V".to_owned()]).await.ok()?;
-        let version = version::of_program(&said.stdout)?;
-        *lock(&self.inner.installed) = Some((changed, version.clone()));
+        let output = self.read_tool("postgres", &["-V".to_owned()]).await.ok()?;
+        let version = version::of_program(&output.stdout)?;
+        *lock(&self.inner.installed) = Some((modified, version.clone()));
         Some(version)
     }
 }

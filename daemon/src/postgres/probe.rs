@@ -1,7 +1,8 @@
-//! Durable probes: can the data volume, the WAL volume and a commit still be written?
+//! Health probes: checks that the data volume and the WAL volume accept durable writes, and that a
+//! commit succeeds.
 //!
-//! Each volume has one worker at a time: a hung disk leaves one thread waiting, and every probe
-//! meanwhile fails at once (hazards H6). Nothing of the user's is written to.
+//! Each volume has at most one worker, so a hung disk blocks one thread and further probes fail
+//! immediately. No user data is written.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Error, Postgres, sql};
 
-/// How long the last write took, on each volume.
+/// The duration of the latest probe write on each volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProbeLatencies {
     /// Write and fdatasync on the data volume.
@@ -24,35 +25,35 @@ pub struct ProbeLatencies {
     pub wal: Duration,
 }
 
-/// Which volumes have a worker that has not come back.
+/// Which probes have a worker thread that has not returned yet.
 #[derive(Default)]
 pub(super) struct Workers {
     data: Arc<AtomicBool>,
     wal: Arc<AtomicBool>,
-    /// A look at files by `observe`.
+    /// File access by `observe`.
     pub(super) files: Arc<AtomicBool>,
 }
 
-/// Left out of basebackups by its prefix; PostgreSQL ignores it.
+/// The prefix excludes it from base backups, and PostgreSQL ignores it.
 const DATA_FILE: &str = "pgsql_tmp_clusterd_probe";
-/// `pg_wal` is not copied, and names that are no segment are ignored in it.
+/// Base backups skip `pg_wal`, and PostgreSQL ignores files in it that are not segments.
 const WAL_FILE: &str = "clusterd_probe";
 
 impl Postgres {
-    /// Writes and syncs a block on the data and the WAL volume, side by side.
+    /// Writes and syncs one block on the data volume and the WAL volume, concurrently.
     pub async fn probe_volumes(&self, limit: Duration) -> Result<ProbeLatencies, Error> {
         let wal_dir = self.data_path("pg_wal");
         let data_dir = &self.options().data_dir;
         let device = |path: &std::path::Path| path.metadata().map(|meta| meta.dev()).ok();
-        let same = device(data_dir) == device(&wal_dir);
-        // Before there is a database, a file of ours must not make its place look taken.
+        let is_same_volume = device(data_dir) == device(&wal_dir);
+        // Before initdb, a probe file must not make the data directory look non-empty.
         let data_file = match self.data_path("PG_VERSION").exists() {
             true => self.data_path(DATA_FILE),
             false => self.state_path(WAL_FILE),
         };
-        let same = same || !wal_dir.exists();
+        let is_same_volume = is_same_volume || !wal_dir.exists();
         let data = self.write_block("data volume", &self.inner.probes.data, data_file, limit);
-        if same {
+        if is_same_volume {
             let data = data.await?;
             return Ok(ProbeLatencies { data, wal: data });
         }
@@ -71,21 +72,21 @@ impl Postgres {
 
     async fn write_block(
         &self,
-        what: &'static str,
+        volume: &'static str,
         busy: &Arc<AtomicBool>,
         path: PathBuf,
         limit: Duration,
     ) -> Result<Duration, Error> {
-        let failed = |why: String| Error::Probe { what, why };
+        let failed = |why: String| Error::Probe { what: volume, why };
         if busy.swap(true, Ordering::AcqRel) {
-            return Err(failed("an earlier write has not come back".to_owned()));
+            return Err(failed("an earlier write has not completed".to_owned()));
         }
         let begin = Instant::now();
         let busy = Arc::clone(busy);
         let owner = self.owner();
         let worker = tokio::task::spawn_blocking(move || {
             let write = || -> std::io::Result<()> {
-                // Made anew and removed each time: a full volume has no room for it.
+                // Created and removed every time, so that the probe fails on a full volume.
                 let mut file = OpenOptions::new()
                     .write(true)
                     .create(true)
@@ -102,14 +103,14 @@ impl Postgres {
             written
         });
         match timeout(limit, worker).await {
-            Err(_) => Err(failed(format!("no answer within {limit:?}"))),
+            Err(_) => Err(failed(format!("the write did not complete within {limit:?}"))),
             Ok(Err(error)) => Err(failed(error.to_string())),
             Ok(Ok(Err(error))) => Err(failed(error.to_string())),
             Ok(Ok(Ok(()))) => Ok(begin.elapsed()),
         }
     }
 
-    /// On a primary: one local commit, flushed, in a session of its own kind that waits for no standby.
+    /// On a primary, makes one commit that is flushed locally and waits for no standby.
     pub async fn probe_commit(&self, limit: Duration) -> Result<Duration, Error> {
         let begin = Instant::now();
         let commit = async {
@@ -125,7 +126,7 @@ impl Postgres {
             }),
             Err(_) => Err(Error::Probe {
                 what: "commit",
-                why: format!("no answer within {limit:?}"),
+                why: format!("the commit did not complete within {limit:?}"),
             }),
         }
     }

@@ -1,7 +1,7 @@
-//! PostgreSQL's processes as the kernel shows them.
+//! Inspects PostgreSQL's processes through `/proc`.
 //!
-//! `pg_stat_wal_receiver` shows nothing while a receiver connects, and a frozen startup process
-//! keeps an old one alive (hazards X10): only the process list says that there is none.
+//! `pg_stat_wal_receiver` is empty while a receiver connects, and a frozen startup process keeps an
+//! old receiver alive. Only the process list proves that there is none.
 
 use std::fs;
 
@@ -27,10 +27,10 @@ fn children(postmaster: i32) -> Vec<i32> {
         .collect()
 }
 
-/// The process that has started this one.
+/// The parent's process id.
 pub(super) fn parent(pid: i32) -> Option<i32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name may hold anything, also blanks and brackets: the fields begin after the last one.
+    // The process name may contain spaces and parentheses, so the fields start after the last `)`.
     stat.rsplit_once(')')?
         .1
         .split_whitespace()
@@ -79,7 +79,7 @@ fn state(pid: i32) -> Option<char> {
     stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
 
-/// Whether this process is stopped (SIGSTOP, a debugger): it is there and does nothing.
+/// Whether the process is stopped by SIGSTOP or a debugger.
 pub(super) fn is_frozen(pid: i32) -> bool {
     matches!(state(pid), Some('T' | 't'))
 }
@@ -115,7 +115,7 @@ pub(super) fn highest_sent(postmaster: i32) -> Option<Lsn> {
         .max()
 }
 
-/// A title is rewritten in place, so one reading may be torn: the lower of two counts.
+/// A title is rewritten in place, so a read may be torn. Returns the lower of two reads.
 fn position_in(pid: i32, first: &str) -> Option<Lsn> {
     let position = |title: &str| title.rsplit_once(" streaming ")?.1.parse::<Lsn>().ok();
     position(first).min(position(&title(pid)?))
@@ -203,7 +203,7 @@ fn is_segment(name: &str) -> bool {
     name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The startup process and how often it has gone to sleep so far.
+/// The startup process's PID, and how often it has slept (voluntary context switches).
 pub(super) fn startup_turns(postmaster: i32) -> Option<(i32, u64)> {
     let (pid, _) = auxiliary(postmaster, "startup")?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;

@@ -1,10 +1,12 @@
-//! Leaves recovery, onto exactly the timeline that Raft allocated, and checks that it did.
+//! Promotes a standby onto exactly the timeline allocated through Raft, and verifies the result.
 //!
-//! PostgreSQL takes the first number above its own without a history file. Placeholder histories
-//! make it skip the numbers that are not ours. One above the server's own timeline is fatal at the next
-//! start, so they are removed after a promotion that failed, and before every start (hazards D1, D15,
-//! X20). Under a running primary they stay: a standby that comes from an earlier timeline asks it for
-//! the history of *every* number in between, and is stranded when one is missing.
+//! PostgreSQL picks the first number above its own timeline that has no history file. Placeholder
+//! history files make it skip the other numbers. A placeholder above the server's own timeline is
+//! fatal at the next start, so such files are removed after a failed promotion and before every
+//! start.
+//!
+//! On a running primary the placeholders stay: a standby on an earlier timeline requests the
+//! history of *every* number in between, and cannot continue if one is missing.
 
 use std::time::Duration;
 
@@ -20,12 +22,12 @@ use super::options::{ConfigInputs, Gate};
 use super::supervisor::ServerProcess;
 use super::{Error, Postgres, durable_file, processes, sql};
 
-/// How often the end of recovery is looked for. Source: 2 ms costs nothing and is what the
-/// measured promotion latency was reached with.
+/// How often the end of recovery is polled. The cost is negligible, and the published promotion
+/// latency was measured with this value.
 const POLL: Duration = Duration::from_millis(2);
 
-/// A receiver that was asked for before the configuration was read may be born after it, on a busy host, and ends by
-/// itself at once. Judgement: far longer than that takes.
+/// On a busy host, a receiver requested before the reload may start after it. It then exits at
+/// once; this timeout is a generous estimate.
 const LATE_RECEIVER: Duration = Duration::from_millis(500);
 
 /// How often a server that refuses SQL is checked; every attempt forks a backend.
@@ -34,34 +36,36 @@ const POLL_WITHOUT_SQL: Duration = Duration::from_millis(20);
 /// Connection slots that the daemon needs to activate a new primary.
 const OWN_SESSIONS: usize = 3;
 
-/// The end of the name of a segment that its timeline never filled.
+/// The suffix of the incomplete last segment of a timeline.
 const PARTIAL: &str = ".partial";
 
-/// How a promotion ended.
+/// The result of a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promotion {
-    /// The timeline, as asked for.
+    /// The new timeline, as requested.
     pub timeline: TimelineId,
-    /// Where it began.
+    /// The LSN at which it forked.
     pub fork: Lsn,
 }
 
-/// A server in recovery that follows nobody.
+/// A standby that is detached from all WAL sources.
 struct Sealed {
     /// The timeline of the last restartpoint.
     checkpointed: TimelineId,
-    /// Everything before it is replayed.
+    /// The end of the replayed WAL.
     end: Lsn,
-    /// Bytes of a WAL segment.
+    /// The WAL segment size in bytes.
     segment: u64,
 }
 
 impl Postgres {
-    /// Promotes a sealed standby onto `timeline`. The guard must hold an armed lease of `epoch`.
+    /// Promotes a sealed standby (one detached from all WAL sources) onto `timeline`. The guard
+    /// must hold an armed lease for `epoch`.
     ///
-    /// The gate is closed first. On success `standby.signal` lies under the running primary again (hazards X26); then
-    /// [`Postgres::end_standby_sessions`] is due. On any error after the promotion was asked for, the server's state is
-    /// unknown: kill it, and take a new epoch.
+    /// The server is closed to new clients first. On success, `standby.signal` has been recreated
+    /// under the running primary, and the caller must call [`Postgres::end_standby_sessions`].
+    /// After an error that follows the promotion request, the server's state is unknown: kill it
+    /// and start a new epoch.
     pub async fn promote(
         &self,
         epoch: Epoch,
@@ -69,11 +73,11 @@ impl Postgres {
         limit: Duration,
     ) -> Result<Promotion, Error> {
         let begin = Instant::now();
-        let passed =
+        let log_step =
             |what| tracing::debug!(what, ms = begin.elapsed().as_millis() as u64, "promotion");
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         let sealed = self.require_sealed().await?;
-        passed("sealed");
+        log_step("sealed");
         if self.inputs().gate == Gate::Open {
             let closed = ConfigInputs {
                 gate: Gate::Closed,
@@ -82,20 +86,21 @@ impl Postgres {
             self.apply_config_in_turn(&closed).await?;
         }
         let newest = self.plant_placeholders(timeline, sealed.checkpointed)?;
-        // A cluster without a primary is worse than an archive with a hole.
+        // A gap in the WAL archive is better than a cluster without a primary.
         if let Err(error) = self.archive_again(newest, sealed.end, sealed.segment) {
-            tracing::error!(%error, "WAL that nobody has archived may be missing in the archive");
+            tracing::error!(%error, "could not resubmit WAL for archiving before the promotion; the archive may have \
+             a gap");
         }
-        passed("planted");
+        log_step("placeholders written");
         let promoted = self.leave_recovery(epoch, limit).await;
-        passed("out of recovery");
+        log_step("out of recovery");
         if !matches!(promoted, Ok(found) if found == timeline) {
-            // One above the server's own timeline is fatal at its next start.
+            // A placeholder above the server's own timeline is fatal at its next start.
             self.remove_placeholders()?;
         }
         let found = promoted?;
         if found != timeline {
-            self.kill("promoted onto another timeline").await?;
+            self.kill("promoted onto an unexpected timeline").await?;
             return Err(Error::WrongTimeline {
                 wanted: timeline,
                 found,
@@ -106,12 +111,12 @@ impl Postgres {
             wanted: timeline,
             why: "its history file is missing".to_owned(),
         })?;
-        passed("signal");
+        log_step("signal");
         Ok(Promotion { timeline, fork })
     }
 
-    /// Ends the client sessions that were open on the standby, unless the options keep them: they could write now, and
-    /// think that they read.
+    /// Terminates the client sessions that were opened on the standby, unless
+    /// `keep_standby_sessions` is set. They were read-only and could now write.
     pub async fn end_standby_sessions(&self) -> Result<(), Error> {
         if self.inputs().keeps_sessions {
             return Ok(());
@@ -124,24 +129,26 @@ impl Postgres {
         }
     }
 
-    /// [`Postgres::keep_short_parent`] on a thread of its own: it may copy a segment, and only a standby
-    /// that comes late needs it. Done before it does nothing. What fails is told, and fails nothing.
+    /// Runs [`Postgres::copy_parent_segment`] in the background, because it may copy a segment that
+    /// only a lagging standby needs. Idempotent. A failure is only logged.
     pub fn keep_parent(&self, timeline: TimelineId) -> JoinHandle<()> {
         let postgres = self.clone();
         tokio::task::spawn_blocking(move || {
             if let Err(error) = postgres.keep_short_parent(timeline) {
                 tracing::warn!(
                     %error,
-                    "no copy of the last segment of the timeline before: a standby that comes from an \
-                     even older one may need a clone"
+                    "could not copy the last WAL segment of the previous timeline; a standby \
+                     on an older timeline may need to be cloned"
                 );
             }
         })
     }
 
-    /// A promotion renames the last segment of the timeline it leaves, so that no archive takes it for
-    /// complete. Where that timeline had begun in the very same segment, a standby that comes from the
-    /// one before it asks for the segment by its name, and would be stranded: it gets a copy.
+    /// Keeps the last segment of the parent timeline available under its normal name.
+    ///
+    /// A promotion renames that segment to `.partial`, so that it is not archived as complete. If
+    /// the parent timeline began in the same segment, a standby on the timeline before it requests
+    /// the segment by its normal name, and could not continue without this copy.
     fn keep_short_parent(&self, timeline: TimelineId) -> Result<(), Error> {
         let wal = self.data_path("pg_wal");
         let text = durable_file::read_lossy(&wal.join(timeline.history_file()))?;
@@ -168,8 +175,9 @@ impl Postgres {
         if begin.end.0 / segment != end.end.0 / segment || path.exists() {
             return Ok(());
         }
-        // Not a link: PostgreSQL uses old segments again, and the other name is still to be archived.
-        // Marked as archived first, so that it never is.
+        // A copy rather than a hard link, because PostgreSQL recycles segments and the `.partial`
+        // file is still to be archived. The copy is first marked as done, so that it is never
+        // archived.
         let status = wal.join("archive_status");
         let name = path
             .file_name()
@@ -205,15 +213,15 @@ impl Postgres {
             row => row?,
         };
         if !row.get::<_, bool>("recovering") {
-            return not_sealed("it is a primary already");
+            return not_sealed("it is already a primary");
         }
         if row.get::<_, bool>("follows") {
-            return not_sealed("it still follows a primary");
+            return not_sealed("primary_conninfo or restore_command is still set");
         }
         let begin = Instant::now();
         while processes::receiver(pid).is_some() {
             if begin.elapsed() > LATE_RECEIVER {
-                return not_sealed("it still receives WAL");
+                return not_sealed("its WAL receiver is still running");
             }
             sleep(POLL).await;
         }
@@ -258,7 +266,8 @@ impl Postgres {
         }
     }
 
-    /// Makes every number below `timeline` look taken; the newest one that really is.
+    /// Writes placeholder history files for the unused numbers below `timeline`. Returns the newest
+    /// real timeline.
     fn plant_placeholders(
         &self,
         timeline: TimelineId,
@@ -272,7 +281,7 @@ impl Postgres {
         if let Some((highest, _)) = known.last()
             && *highest >= timeline
         {
-            return Err(taken(format!("timeline {highest} is already known here")));
+            return Err(taken(format!("a history file for timeline {highest} already exists")));
         }
         let own = known
             .iter()
@@ -281,9 +290,9 @@ impl Postgres {
             .map_or(checkpointed, |(newest, _)| *newest)
             .max(checkpointed);
         if own >= timeline {
-            return Err(taken(format!("it is on timeline {own}")));
+            return Err(taken(format!("the server is already on timeline {own}")));
         }
-        // Also those that an earlier primary skipped.
+        // Also cover the numbers that an earlier primary skipped.
         let first = known
             .iter()
             .find(|(_, text)| !is_placeholder(text))
@@ -302,10 +311,10 @@ impl Postgres {
         Ok(own)
     }
 
-    /// Asks for the promotion and waits for the end of recovery; returns the timeline it is on.
+    /// Requests the promotion and waits for recovery to end. Returns the new timeline.
     async fn leave_recovery(&self, epoch: Epoch, limit: Duration) -> Result<TimelineId, Error> {
         let ServerProcess::Running { pid, .. } = self.process().await? else {
-            let why = self.last_words("it ended before its promotion");
+            let why = self.last_words("it exited before the promotion");
             return Err(Error::NotRunning { why });
         };
         if let Some((startup, _)) = processes::startup_turns(pid) {
@@ -329,11 +338,11 @@ impl Postgres {
                 Ok(None) => {}
                 Err(error) => {
                     if !matches!(self.process().await?, ServerProcess::Running { .. }) {
-                        let why = self.last_words("it ended during its promotion");
+                        let why = self.last_words("it exited during the promotion");
                         return Err(Error::NotRunning { why });
                     }
                     if error.sql_state() == Some(&SqlState::TOO_MANY_CONNECTIONS) {
-                        // The gate is closed, so clients cannot take these slots again.
+                        // The server is closed to clients, so they cannot take these slots again.
                         self.terminate_clients(OWN_SESSIONS).await?;
                     } else if let PostgresStatus::Primary(primary) = self.observe().await {
                         return Ok(primary.timeline);

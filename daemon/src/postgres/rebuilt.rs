@@ -1,5 +1,7 @@
-//! A standby's data made of the repository, put in the place of what is there. As with a clone, the old directories are
-//! kept beside it, and a step that was cut off leaves nothing that could be started.
+//! Replaces a standby's data with a copy made from the backup repository or by `clone_command`.
+//!
+//! As with a clone, the old directories are kept, and an interrupted step leaves nothing that could
+//! be started.
 
 use std::path::PathBuf;
 
@@ -11,20 +13,20 @@ use super::options::Upstream;
 use super::swap::remove_tree;
 use super::{Error, Postgres, conninfo, durable_file, tablespaces};
 
-/// Where a copy is made of the repository.
+/// Where a copy from the repository is staged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyPlace {
-    /// The data directory.
+    /// The staging data directory.
     pub folder: PathBuf,
-    /// What `clusterd-backup rebuild` is told of its tablespaces.
+    /// The tablespace arguments of `clusterd-backup rebuild`.
     pub arguments: Vec<String>,
 }
 
 impl Postgres {
-    /// Where the copy is made that [`Postgres::take_rebuilt`] takes.
+    /// Where to stage the copy that [`Postgres::activate_rebuilt`] activates.
     ///
     /// # Errors
-    /// The files.
+    /// A file operation failed.
     pub fn rebuilt_place(&self) -> Result<CopyPlace, Error> {
         Ok(CopyPlace {
             folder: self.data_place()?.clone,
@@ -32,93 +34,97 @@ impl Postgres {
         })
     }
 
-    /// The operator's program makes the copy there, called as Patroni calls one. Returns the timeline it is on.
+    /// Stages a copy with `postgres.clone_command`, which gets the same arguments as under Patroni.
+    /// Returns the copy's timeline.
     ///
     /// # Errors
-    /// It failed, or left something that is no copy of `database` which recovery can begin with.
+    /// The command failed, or its result is not a recoverable copy with the system identifier
+    /// `database`.
     pub async fn copy_by_command(
         &self,
         upstream: &Upstream,
         database: Option<u64>,
     ) -> Result<TimelineId, Error> {
         let options = self.options();
-        let place = self.data_place()?.clone;
+        let staging = self.data_place()?.clone;
         {
-            let _turn = self.inner.change.lock().await;
-            // One that an earlier daemon started would write into the same place.
+            let _lock = self.inner.change.lock().await;
+            // A tool started by an earlier daemon process would write to the same directory.
             self.cancel_tools().await?;
-            remove_tree(&place)?;
-            durable_file::make_directory(&place, self.owner())?;
-            self.write_config(&self.inputs())?; // the passfile must be there
+            remove_tree(&staging)?;
+            durable_file::make_directory(&staging, self.owner())?;
+            self.write_config(&self.inputs())?; // creates the passfile
         }
-        let Some((program, first)) = options.clone_command.split_first() else {
-            let why = "there is no postgres.clone_command".to_owned();
+        let Some((program, leading_args)) = options.clone_command.split_first() else {
+            let why = "postgres.clone_command is not set".to_owned();
             return Err(Error::BadCopy { why });
         };
-        let more = [
+        let extra_args = [
             format!("--scope={}", options.first.cluster),
             "--role=replica".to_owned(),
-            format!("--datadir={}", place.display()),
+            format!("--datadir={}", staging.display()),
             format!("--connstring={}", conninfo::basebackup(options, upstream)),
         ];
-        let arguments = first.iter().cloned().chain(more).collect();
-        tracing::info!(program, "makes a copy");
+        let arguments = leading_args.iter().cloned().chain(extra_args).collect();
+        tracing::info!(program, "running postgres.clone_command");
         self.run_program("clone_command", program.into(), arguments, None)
             .await?;
-        let control = self.control_data_in(&place).await?;
+        let control = self.control_data_in(&staging).await?;
         let found = control.system_identifier;
         if let Some(wanted) = database.filter(|wanted| *wanted != found) {
             return Err(Error::WrongDatabase { found, wanted });
         }
-        // Files of a running server alone do not say from where they have to be recovered.
-        let is_whole =
-            place.join("backup_label").is_file() || control.state.starts_with("shut down");
-        if !is_whole {
-            let why = "it was taken of a running server and has no backup_label".to_owned();
+        // Without `backup_label`, a copy of a running server does not show where recovery must
+        // start.
+        let is_recoverable =
+            staging.join("backup_label").is_file() || control.state.starts_with("shut down");
+        if !is_recoverable {
+            let why = "it was taken from a running server and has no backup_label".to_owned();
             return Err(Error::BadCopy { why });
         }
-        durable_file::remove(&place.join("recovery.signal"))?;
+        durable_file::remove(&staging.join("recovery.signal"))?;
         Ok(control.checkpoint_timeline)
     }
 
-    /// Makes the copy this member's data; the caller then gives it a new incarnation and starts it as a standby.
+    /// Makes the staged copy this member's data. The caller then assigns a new incarnation and
+    /// starts it as a standby.
     ///
     /// # Errors
-    /// The server runs; the files.
+    /// The server is running, or a file operation failed.
     pub async fn take_rebuilt(&self) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.require_stopped().await?;
         self.cancel_tools().await?;
-        let mut places = self.clone_places()?;
-        // A program of the operator's may lead to directories of its own.
-        let linked = tablespaces::linked(&places.data.clone);
-        places
+        let mut dirs = self.clone_places()?;
+        // A copy made by `clone_command` may link to tablespace directories of its own.
+        let linked = tablespaces::linked(&dirs.data.clone);
+        dirs
             .tablespaces
-            .retain(|it| !linked.contains(&it.current));
+            .retain(|dir| !linked.contains(&dir.current));
         for home in linked
             .iter()
-            .filter_map(|it| home_of(it, tablespaces::CLONE))
+            .filter_map(|target| home_of(target, tablespaces::CLONE))
         {
-            if !places.tablespaces.iter().any(|it| it.current == home) {
-                places
+            if !dirs.tablespaces.iter().any(|dir| dir.current == home) {
+                dirs
                     .tablespaces
                     .push(tablespaces::tablespace(home.to_owned()));
             }
         }
-        for place in &places.tablespaces {
-            durable_file::make_directory(&place.clone, self.owner())?;
+        for dir in &dirs.tablespaces {
+            durable_file::make_directory(&dir.clone, self.owner())?;
         }
-        let copy = &places.data.clone;
-        for note in NOTES {
-            remove_tree(&copy.join(note))?;
+        let copy = &dirs.data.clone;
+        for name in NOTES {
+            remove_tree(&copy.join(name))?;
         }
-        // What ALTER SYSTEM has written here belongs to the member, not to the backup.
-        let own = durable_file::read(&self.data_path(AUTO_CONF))?.unwrap_or_default();
-        durable_file::write(&copy.join(AUTO_CONF), own.as_bytes(), 0o600, self.owner())?;
-        if let Some(wal) = &places.wal {
+        // `ALTER SYSTEM` settings belong to the member, not to the backup.
+        let auto_conf = durable_file::read(&self.data_path(AUTO_CONF))?.unwrap_or_default();
+        durable_file::write(&copy.join(AUTO_CONF), auto_conf.as_bytes(), 0o600, self.owner())?;
+        if let Some(wal) = &dirs.wal {
             remove_tree(&wal.clone)?;
             self.move_wal_out(copy, &wal.clone)?;
         }
-        self.put_in_place(&places)
+        self.put_in_place(&dirs)
     }
 }

@@ -13,7 +13,7 @@ use super::{Error, Postgres, lock, processes, sql};
 const POLL: Duration = Duration::from_millis(2);
 
 impl Postgres {
-    /// When the server last read its files, in microseconds.
+    /// When the server last read its configuration files, in Unix microseconds.
     pub(super) async fn config_loaded(&self) -> Result<i64, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
@@ -21,11 +21,11 @@ impl Postgres {
         Ok(row.get(0))
     }
 
-    /// Asks the server to read its files again, and waits until it has: later than at `before`. The caller has
-    /// the turn, so nobody else's reload is taken for this one.
+    /// Requests a reload and waits for a load time later than `before`. The caller holds the change
+    /// lock, so another reload cannot be mistaken for this one.
     ///
-    /// The postmaster reads them before any of its children does, so a session of ours that shows a
-    /// newer load time proves that hba is in force as well.
+    /// The postmaster reloads before any of its children, so a newer load time in our session
+    /// proves that `pg_hba.conf` is in effect too.
     pub(super) async fn reload_after(&self, before: i64) -> Result<(), Error> {
         let limit = self.limits().statement;
         let session = self.session().await?;
@@ -48,13 +48,13 @@ impl Postgres {
 
     /// Writes the files and, if the server runs, reloads them.
     pub async fn apply_config(&self, inputs: &ConfigInputs) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.apply_config_in_turn(inputs).await
     }
 
     pub(super) async fn apply_config_in_turn(&self, inputs: &ConfigInputs) -> Result<(), Error> {
-        // Until the server has read it, a gate just opened on disk is not open. After a failure it stays
-        // so: nobody knows what the server has read.
+        // Clients are not admitted until the server has reloaded the file. After a failure the flag
+        // stays set, because it is unknown what the server has read.
         if inputs.gate == Gate::Open && self.inputs().gate == Gate::Closed {
             self.inner.is_opening.store(true, Ordering::Release);
         }
@@ -97,7 +97,7 @@ impl Postgres {
         (pid == postmaster).then_some(at)
     }
 
-    /// Whether the gate is open on disk but perhaps not yet in the server.
+    /// Whether `pg_hba.conf` admits clients but the server may not have reloaded it yet.
     pub(super) fn is_opening(&self) -> bool {
         self.inner.is_opening.load(Ordering::Acquire)
     }

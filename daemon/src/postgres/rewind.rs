@@ -1,10 +1,11 @@
-//! `pg_rewind`, and what must hold before it.
+//! Runs `pg_rewind` and checks its preconditions.
 //!
-//! The tool changes the directory in place and not in one transaction: a marker outside PGDATA
-//! brackets it, and a directory with the marker is never started (hazards D4). What it says is
-//! never taken as proof that nothing had to be done (D3): the caller has decided from the ledger
-//! that this directory diverged. The surprise: it removes `standby.signal` (D5), so the signal is
-//! written again before the marker goes.
+//! pg_rewind modifies the directory in place and not atomically, so a marker file outside PGDATA
+//! exists while it runs, and a directory with that marker is never started. It also deletes
+//! `standby.signal`, which is recreated before the marker is removed.
+//!
+//! "no rewind required" is never accepted as success: the caller has already determined from the
+//! timeline ledger that this directory diverged.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -17,29 +18,29 @@ use super::data_dir::{Marker, segment_suffix};
 use super::options::Upstream;
 use super::{Error, Postgres, ToolExit, durable_file};
 
-/// What a rewind did.
+/// The result of a rewind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RewindOutcome {
-    /// Where the divergent WAL was set aside; none when the cap did not allow it.
+    /// Where the divergent WAL was saved; `None` if it exceeded the size limit.
     pub divergent_wal: Option<PathBuf>,
-    /// Bytes set aside.
+    /// The bytes of WAL saved.
     pub saved_bytes: u64,
 }
 
 impl Postgres {
-    /// Rewinds this stopped directory onto the line of `source`.
+    /// Rewinds the stopped data directory onto the timeline history of `source`.
     ///
-    /// The caller has started it with the signal, without upstream and with a closed gate until
-    /// recovery had consumed its WAL, and stopped it fast (DESIGN section 8), and has made a
-    /// CHECKPOINT on the source. `fork` is where the source's line left ours; `left` are the timelines of
-    /// ours, the last one first, whose WAL behind it is none of that line.
+    /// The caller must have run this server as a standby without upstream or clients until it
+    /// replayed all its WAL, stopped it with a fast shutdown, and run a CHECKPOINT on the source
+    /// (`docs/internals/design.md`, section 8). `fork` is the LSN at which the source's history
+    /// diverges from ours. `abandoned` lists our timelines with WAL after that point, newest first.
     pub async fn rewind(
         &self,
         source: &Upstream,
-        left: &[TimelineId],
+        abandoned: &[TimelineId],
         fork: Lsn,
     ) -> Result<RewindOutcome, Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         self.require_stopped().await?;
         if let Some(marker) = self.any_marker() {
             return Err(Error::Unfinished { marker });
@@ -48,24 +49,24 @@ impl Postgres {
         let needs_clone = |why: &str| Error::NeedsClone {
             why: why.to_owned(),
         };
-        // Before anything says that only a clone can help: that would take it along.
-        let outcome = self.set_divergent_wal_aside(left, fork, control.wal_segment_bytes)?;
+        // Save it before any check can demand a clone, which would discard it.
+        let outcome = self.set_divergent_wal_aside(abandoned, fork, control.wal_segment_bytes)?;
         if self.keeps_inside() {
             return Err(needs_clone(
-                "what it had before the restore lies in it, and a rewind would remove that",
+                "it contains the pre-restore data, which pg_rewind would delete",
             ));
         }
         if !control.is_clean() {
             return Err(needs_clone(&format!(
-                "it is `{}`, not cleanly stopped",
+                "the server was not shut down cleanly (state `{}`)",
                 control.state
             )));
         }
         if !control.has_checksums && !control.wal_log_hints {
-            return Err(needs_clone("it has neither checksums nor wal_log_hints"));
+            return Err(needs_clone("neither data checksums nor wal_log_hints are enabled"));
         }
-        self.write_config(&self.inputs())?; // the passfile must be there
-        // A missing privilege that pg_rewind finds later would cost a clone.
+        self.write_config(&self.inputs())?; // creates the passfile
+        // A missing privilege that pg_rewind discovers midway would force a clone.
         let conninfo = self.check_rewind_login(source).await?;
         if !mutants::is_on(Mutant::RewindWithoutMarker) {
             self.set_marker(Marker::Rewind, &source.member.to_string())?;
@@ -77,18 +78,19 @@ impl Postgres {
             "--progress".to_owned(),
         ];
         match self.run_tool("pg_rewind", args, None).await {
-            Ok(said) if said.contains("no rewind required") => {
-                // Nothing was changed, and the ledger says it had to be: two histories share one
-                // timeline number (hazards X15).
+            Ok(output) if output.contains("no rewind required") => {
+                // Nothing was changed although the ledger shows a divergence: two different
+                // histories share one timeline number.
                 self.put_standby_signal()?;
                 self.clear_marker(Marker::Rewind)?;
                 Err(needs_clone(
-                    "pg_rewind sees no divergence where the ledger knows one",
+                    "pg_rewind found no divergence, but the cluster's timeline history shows \
+                     one",
                 ))
             }
             Ok(_) => {
                 self.remove_placeholders()?;
-                for timeline in left {
+                for timeline in abandoned {
                     self.end_wal_at(*timeline, fork, control.wal_segment_bytes)?;
                 }
                 self.put_standby_signal()?;
@@ -101,34 +103,34 @@ impl Postgres {
         }
     }
 
-    /// Sorts a failure: nothing was changed, or only a clone can help.
+    /// Classifies a failure: either nothing was modified, or a clone is needed.
     fn after_failure(&self, error: Error) -> Result<RewindOutcome, Error> {
-        let Error::ToolFailed { said, exit, .. } = &error else {
-            return Err(error); // killed or unknown: the marker stays
+        let Error::ToolFailed { output, exit, .. } = &error else {
+            return Err(error); // killed or unknown: keep the marker
         };
-        let whole =
+        let log =
             durable_file::read_lossy(&self.state_path("pg_rewind.log"))?.unwrap_or_default();
         // Missing output proves nothing: the log's volume may be full.
         let has_reported = matches!(exit, ToolExit::Code(_))
             && ["error: ", "fatal: "]
                 .iter()
-                .any(|word| whole.contains(word));
-        if has_reported && !whole.contains("connected to server") {
+                .any(|word| log.contains(word));
+        if has_reported && !log.contains("connected to server") {
             self.put_standby_signal()?;
             self.clear_marker(Marker::Rewind)?;
-            return Err(Error::SourceUnreachable { why: said.clone() });
+            return Err(Error::SourceUnreachable { why: output.clone() });
         }
-        Err(Error::NeedsClone { why: said.clone() })
+        Err(Error::NeedsClone { why: output.clone() })
     }
 
-    /// Ends what is left of a timeline of ours at the fork.
+    /// Erases the WAL of one of our timelines after the fork.
     ///
-    /// pg_rewind keeps the segment that holds the fork, with what diverged behind it. Recovery prefers
-    /// the new timeline's copy of that segment; where there is none, it would replay what diverged over
-    /// pages that were copied from the source, and take the result for consistent.
+    /// pg_rewind keeps the segment that contains the fork, including the divergent records.
+    /// Recovery prefers the new timeline's copy of that segment. If there is none, it would replay
+    /// the divergent records over pages copied from the source and consider the result consistent.
     fn end_wal_at(&self, timeline: TimelineId, fork: Lsn, segment_bytes: u64) -> Result<(), Error> {
         let wal = self.data_path("pg_wal");
-        let file = |verb, path: &Path| {
+        let file_error = |verb, path: &Path| {
             let path = path.to_owned();
             move |source| Error::File { verb, path, source }
         };
@@ -141,10 +143,10 @@ impl Postgres {
                 0
             };
             if begin == 0 {
-                fs::remove_file(&path).map_err(file("remove", &path))?;
+                fs::remove_file(&path).map_err(file_error("remove", &path))?;
                 continue;
             }
-            // As PostgreSQL leaves the rest of a segment that it has not come to.
+            // Zero the rest, as in a segment that PostgreSQL has not filled yet.
             let rewritten = fs::OpenOptions::new().write(true).open(&path);
             rewritten
                 .and_then(|segment| {
@@ -152,12 +154,13 @@ impl Postgres {
                     segment.write_all_at(&rest, begin)?;
                     segment.sync_all()
                 })
-                .map_err(file("write", &path))?;
+                .map_err(file_error("write", &path))?;
         }
-        durable_file::sync_directory(&wal).map_err(file("sync", &wal))
+        durable_file::sync_directory(&wal).map_err(file_error("sync", &wal))
     }
 
-    /// The segments in `pg_wal` of the timeline of `first`, from that one on, in order.
+    /// The sorted names of the segments in `pg_wal` on the timeline of `first`, starting at
+    /// `first`.
     fn segments_from(&self, first: &str) -> Result<Vec<String>, Error> {
         let wal = self.data_path("pg_wal");
         let mut names: Vec<String> = fs::read_dir(&wal)
@@ -179,61 +182,62 @@ impl Postgres {
         Ok(names)
     }
 
-    /// Copies the segments that hold WAL beyond the fork, as long as the cap allows (hazards D9).
+    /// Saves the segments with WAL after the fork, unless that would exceed the size limit.
     fn set_divergent_wal_aside(
         &self,
-        left: &[TimelineId],
+        abandoned: &[TimelineId],
         fork: Lsn,
         segment_bytes: u64,
     ) -> Result<RewindOutcome, Error> {
         let wal = self.data_path("pg_wal");
-        let file = |verb, path: &Path| {
+        let file_error = |verb, path: &Path| {
             let path = path.to_owned();
             move |source| Error::File { verb, path, source }
         };
         let fork_segment = segment_suffix(fork, segment_bytes);
         let mut names = Vec::new();
-        for timeline in left {
+        for timeline in abandoned {
             let first = format!("{:08X}{fork_segment}", timeline.0);
             names.append(&mut self.segments_from(&first)?);
         }
-        // Segments that were recycled for later use hold nothing of this timeline.
+        // Recycled segments contain no WAL of this timeline yet.
         names.retain(|name| holds_its_own_wal(&wal.join(name), name, segment_bytes));
         let root = self.state_path("divergent-wal");
         durable_file::make_directory(&root, self.owner())?;
         let needed = names.len() as u64 * segment_bytes;
         let kept = super::data_dir::bytes_under(&root);
         if kept + needed > self.options().divergent_wal_cap_bytes {
-            tracing::warn!(needed, kept, "divergent WAL is not set aside: over the cap");
+            tracing::warn!(needed, kept, "not saving divergent WAL: it would exceed the size limit");
             return Ok(RewindOutcome {
                 divergent_wal: None,
                 saved_bytes: 0,
             });
         }
-        let place = root.join(match left.first() {
+        let directory = root.join(match abandoned.first() {
             Some(newest) => format!("timeline-{newest}-from-{:08X}{fork_segment}", newest.0),
             None => format!("from-{fork_segment}"),
         });
-        durable_file::make_directory(&place, self.owner())?;
+        durable_file::make_directory(&directory, self.owner())?;
         for name in &names {
-            let target = place.join(name);
-            fs::copy(wal.join(name), &target).map_err(file("copy", &target))?;
+            let target = directory.join(name);
+            fs::copy(wal.join(name), &target).map_err(file_error("copy", &target))?;
             self.owner()
                 .take(&target)
-                .map_err(file("hand over", &target))?;
+                .map_err(file_error("change the owner of", &target))?;
             fs::File::open(&target)
                 .and_then(|f| f.sync_all())
-                .map_err(file("sync", &target))?;
+                .map_err(file_error("sync", &target))?;
         }
-        durable_file::sync_directory(&place).map_err(file("sync", &place))?;
+        durable_file::sync_directory(&directory).map_err(file_error("sync", &directory))?;
         Ok(RewindOutcome {
-            divergent_wal: Some(place),
+            divergent_wal: Some(directory),
             saved_bytes: needed,
         })
     }
 }
 
-/// Whether the first page of a segment is really of that place: a recycled file holds an old one.
+/// Whether the address in a segment's first page matches its file name. A recycled segment has an
+/// older one.
 fn holds_its_own_wal(path: &Path, name: &str, segment_bytes: u64) -> bool {
     use std::io::Read;
     let mut header = [0_u8; 16];

@@ -1,11 +1,12 @@
-//! Whether a rewound directory has become consistent.
+//! Tracks whether a rewound data directory has become consistent.
 //!
-//! pg_rewind leaves a copy that is not consistent before it has replayed up to where its source was.
-//! The surprise: PostgreSQL's control file does not say it for long. When a base backup once began
-//! at the checkpoint from which a rewound server replays, the end of *that* backup in WAL takes the
-//! label's place in the control file, and what must still be replayed is told from nothing on disk.
-//! So a note of our own lies outside PGDATA from the rewind until the server first lets in a session,
-//! or is seen to have all the WAL up to its minimum recovery point.
+//! After pg_rewind, the directory is inconsistent until it has replayed up to the source's
+//! position. The control file does not show this reliably: if a base backup started at the
+//! checkpoint from which the rewound server replays, that backup's end record clears the state, and
+//! nothing on disk shows what is left to replay.
+//!
+//! We therefore keep our own flag file outside PGDATA, from the rewind until the server first
+//! accepts a session or is seen to have all WAL up to its minimum recovery point.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -15,22 +16,23 @@ use cluster_core::model::Epoch;
 use super::control_data::ControlData;
 use super::{Error, Postgres, durable_file};
 
-/// The note's name in the state directory.
+/// The flag file in the state directory.
 const NOTE: &str = "rewound";
 
-/// What says of a directory that it was rewound, and how far recovery has come.
+/// How far recovery of a rewound directory has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rewound {
-    /// Never started since.
+    /// The server has not been started since the rewind.
     Unread,
-    /// Started, by us, and never answered since.
+    /// We started the server, and it has not accepted a session yet.
     Unanswered,
-    /// Started; the control file says whether it became consistent. Of a rewind that was not ours.
+    /// The server was started and there is no flag file, as after a manual rewind. The control file
+    /// shows whether it became consistent.
     Read,
 }
 
 impl Rewound {
-    /// Whether it is not consistent yet.
+    /// Whether the directory is still inconsistent.
     pub fn is_unfinished(self, control: &ControlData) -> bool {
         match self {
             Rewound::Unread | Rewound::Unanswered => true,
@@ -40,8 +42,8 @@ impl Rewound {
 }
 
 impl Postgres {
-    /// What pg_rewind's label says, if the directory has one. The newest label counts: a copy brings
-    /// its source's old one along.
+    /// The state according to pg_rewind's backup label, if there is one. Only the newest label
+    /// counts, because a clone inherits its source's `backup_label.old`.
     pub(super) fn rewound(&self) -> Option<Rewound> {
         let newest = [
             ("backup_label", Rewound::Unread),
@@ -61,7 +63,8 @@ impl Postgres {
         Some(label)
     }
 
-    /// When the directory was rewound and is not consistent yet: for which primary.
+    /// If the directory was rewound and is still inconsistent, the epoch of the primary that it
+    /// follows.
     pub(super) async fn rewound_for(&self) -> Option<Epoch> {
         let is_unfinished = match self.on_disk(Postgres::rewound).await.ok()?? {
             Rewound::Read => self.control_data().await.ok()?.backup_end_required,
@@ -71,7 +74,7 @@ impl Postgres {
         is_unfinished.then(|| upstream.map_or(Epoch::NONE, |upstream| upstream.epoch))
     }
 
-    /// After a rewind, before the directory may be started.
+    /// Writes the flag file. Must be called after a rewind, before the directory may be started.
     pub(super) fn note_rewind(&self, source: &str) -> Result<(), Error> {
         let path = self.state_path(NOTE);
         durable_file::write(&path, source.as_bytes(), 0o600, self.owner())?;
@@ -79,21 +82,21 @@ impl Postgres {
         Ok(())
     }
 
-    /// Whether a rewound server has not let in a session yet.
+    /// Whether the directory was rewound and the server has not accepted a session since.
     pub(super) fn has_rewind_note(&self) -> bool {
         self.inner.is_rewound.load(Ordering::Acquire)
     }
 
-    /// The server has let in a session.
+    /// Removes the flag file once the server has accepted a session.
     pub(super) fn forget_rewind(&self) -> Result<(), Error> {
         durable_file::remove(&self.state_path(NOTE))?;
         self.inner.is_rewound.store(false, Ordering::Release);
         Ok(())
     }
 
-    /// What an earlier daemon noted.
+    /// Loads the flag left by an earlier daemon process.
     pub(super) fn read_rewind_note(&self) {
-        // Anything but a clear "not there" counts as there.
+        // Any error other than "not found" counts as present.
         let is_gone = matches!(
             self.state_path(NOTE).symlink_metadata(),
             Err(error) if error.kind() == io::ErrorKind::NotFound

@@ -1,6 +1,7 @@
-//! The roles a cluster needs, and their privileges; no password ever reaches SQL.
+//! Creates the roles that a cluster needs and grants their privileges.
 //!
-//! A SCRAM verifier is computed here and sent in place of the password (hazards L9).
+//! Passwords never appear in SQL, where they could be logged: a SCRAM verifier is computed here and
+//! sent instead.
 
 use postgres_protocol::password::scram_sha_256;
 
@@ -10,8 +11,8 @@ use super::options::Role;
 use super::session::Session;
 use super::{Error, Postgres};
 
-/// Settings that the members' roles take over from the daemon's session. A role's default
-/// overrides those of the database and the cluster, also where only a superuser could.
+/// Settings that the members' roles copy from the daemon's session. A role's default overrides
+/// those of the database and the cluster, even for superuser-only settings.
 const ROLE_SETTINGS: [&str; 2] = ["default_transaction_isolation", "search_path"];
 
 /// Replaces the users' session libraries with one that is always installed. An empty list would make
@@ -42,8 +43,8 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 ];
 
 impl Postgres {
-    /// Creates or corrects the roles for replication and rewind, and the application's database.
-    /// Safe to repeat.
+    /// Creates or updates the replication and rewind roles, and creates the application's database.
+    /// Idempotent.
     pub async fn create_roles(&self) -> Result<(), Error> {
         let limit = self.limits().statement;
         let session = self.connect().await?;
@@ -58,14 +59,14 @@ impl Postgres {
                 &self.role_statement(&session, &app.owner, "LOGIN").await?,
             )
             .await?;
-        let there = session
+        let existing = session
             .query(
                 limit,
                 "SELECT 1 FROM pg_database WHERE datname = $1",
                 &[&app.database],
             )
             .await?;
-        if there.is_empty() {
+        if existing.is_empty() {
             let statement = format!(
                 "CREATE DATABASE {} OWNER {}",
                 quote_identifier(&app.database),
@@ -87,7 +88,7 @@ impl Postgres {
     /// # Errors
     /// The server refused; nothing was changed.
     pub async fn apply_member_roles(&self) -> Result<(), Error> {
-        let _turn = self.inner.roles.lock().await;
+        let _lock = self.inner.roles.lock().await;
         let session = self.new_or_kept_session().await?;
         let statements = self.member_roles(&session).await?;
         session.batch(self.limits().statement, &statements).await
@@ -98,7 +99,7 @@ impl Postgres {
     /// # Errors
     /// The server refused; nothing was changed.
     pub async fn restore_role_privileges(&self) -> Result<(), Error> {
-        let _turn = self.inner.roles.lock().await;
+        let _lock = self.inner.roles.lock().await;
         let session = self.session().await?;
         if !MAINTENANCE.contains(&session.database()) {
             return Ok(());
@@ -129,7 +130,7 @@ impl Postgres {
     /// A value that changes when one of the two roles or their database is altered.
     ///
     /// # Errors
-    /// The server did not answer.
+    /// The server does not respond.
     pub async fn roles_fingerprint(&self) -> Result<String, Error> {
         let (options, limit) = (self.options(), self.limits().observe);
         let (replication, rewind) = (&options.replication.name, &options.rewind.name);

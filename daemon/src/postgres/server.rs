@@ -1,6 +1,7 @@
-//! Start as a standby, stop, kill, reload; attach to an upstream; the gate.
+//! Starts, stops and kills the server, attaches it to an upstream, and opens or closes it to
+//! clients.
 //!
-//! There is no other start than `start_standby`: a primary is a standby that was promoted.
+//! [`Postgres::start_standby`] is the only way to start it: every primary is a promoted standby.
 
 use std::time::Duration;
 
@@ -17,30 +18,31 @@ use super::{Error, Postgres, lock, processes, sql};
 /// The file the guard appends PostgreSQL's output to.
 const OUTPUT: &str = "postgresql.log";
 
-/// How often a wait looks again.
+/// The polling interval.
 const STEP: Duration = Duration::from_millis(10);
 
 /// Most starts accept connections within this time.
 const USUAL_START: Duration = Duration::from_secs(1);
 
-/// What a hand-over waits for on the old primary.
+/// The progress of draining the old primary during a switchover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drain {
-    /// Client sessions that are still there.
+    /// The number of client sessions still open.
     pub clients: u64,
-    /// How far the target has flushed.
+    /// The flush LSN of the switchover target.
     pub confirmed: Lsn,
-    /// How far this primary has.
+    /// The flush LSN of this primary.
     pub flushed: Lsn,
 }
 
 impl Postgres {
-    /// Starts the server in recovery, with `standby.signal`, and returns once the process exists.
+    /// Starts the server in recovery with `standby.signal`, and returns the postmaster's PID once
+    /// it exists.
     ///
-    /// Refused when something unfinished was found. The gate is closed, whatever `inputs` say:
-    /// hot-standby sessions are let in by `open_gate` afterwards.
+    /// Fails if an earlier operation was interrupted. The server starts closed to clients
+    /// regardless of `inputs`; [`Postgres::open_gate`] admits them later.
     pub async fn start_standby(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         if let Some(marker) = self.any_marker() {
             return Err(Error::Unfinished { marker });
         }
@@ -57,7 +59,7 @@ impl Postgres {
         self.launch(inputs).await
     }
 
-    /// The start itself; the caller has checked that it may be.
+    /// Starts the postmaster. The caller has checked the preconditions.
     pub(super) async fn launch(&self, inputs: &ConfigInputs) -> Result<i32, Error> {
         self.repair_before_start();
         let control = self.control_data().await?;
@@ -66,25 +68,25 @@ impl Postgres {
         self.place_import()?;
         super::durable_file::remove(&self.data_path("recovery.signal"))?;
         super::durable_file::remove(&self.data_path("promote"))?;
-        let foreign = self.scrub_auto_conf()?;
-        if !foreign.is_empty() {
-            tracing::warn!(names = ?foreign, "managed parameters removed from postgresql.auto.conf");
+        let removed = self.scrub_auto_conf()?;
+        if !removed.is_empty() {
+            tracing::warn!(names = %removed.join(", "), "removed managed parameters from postgresql.auto.conf");
         }
         let mut inputs = inputs.clone();
         inputs.gate = Gate::Closed;
         self.judge_last_start(&inputs);
         self.write_config(&inputs)?;
         if let Err(error) = self.place_logical_slots() {
-            // A server without them is better than none.
-            tracing::warn!(%error, "starts without the primary's logical slots");
+            // Starting without the slots is better than not starting.
+            tracing::warn!(%error, "could not copy the primary's logical slots; starting PostgreSQL without them");
         }
-        let least = self.least_parameters(&control);
-        self.write_foreign_start(&least)?;
+        let minimums = self.least_parameters(&control);
+        self.write_foreign_start(&minimums)?;
         let output = self.state_path(OUTPUT);
         self.note_start(&inputs)?;
         let program = Program {
             program: self.program("postgres"),
-            args: self.server_arguments(&least),
+            args: self.server_arguments(&minimums),
             env: environment(&[]),
             output,
         };
@@ -99,17 +101,18 @@ impl Postgres {
         Ok(pid)
     }
 
-    /// Where PostgreSQL's output goes.
+    /// The file that receives PostgreSQL's stdout and stderr.
     pub fn output_file(&self) -> std::path::PathBuf {
         self.state_path(OUTPUT)
     }
 
-    /// `what`, with the server's last complaint if its output holds one, and where there is more.
-    pub fn last_words(&self, what: &str) -> String {
+    /// Appends to `summary` the server's last fatal error, if it logged one, and the path of its
+    /// log.
+    pub fn last_words(&self, summary: &str) -> String {
         let output = self.log_file();
         match self.failure_cause() {
-            Some(line) => format!("{what}: {line} (more in {})", output.display()),
-            None => format!("{what}; see {}", output.display()),
+            Some(line) => format!("{summary}: {line} (see {})", output.display()),
+            None => format!("{summary}; see {}", output.display()),
         }
     }
 
@@ -121,28 +124,28 @@ impl Postgres {
         }
     }
 
-    /// What the supervisor says, within the limit of a statement.
+    /// The process state from the supervisor, with the statement timeout.
     pub(super) async fn process(&self) -> Result<ServerProcess, Error> {
         self.process_within(self.limits().statement).await
     }
 
-    /// What the supervisor says.
+    /// The process state from the supervisor.
     pub(super) async fn process_within(&self, limit: Duration) -> Result<ServerProcess, Error> {
         timeout(limit, self.supervisor().status())
             .await
             .map_err(|_| Error::TimedOut {
-                what: "asking the guard",
+                what: "querying clusterd-guard",
                 limit,
             })?
             .map_err(Error::from)
     }
 
-    /// Waits until the server answers us, or is a consistent standby that refuses SQL.
+    /// Waits until the server accepts our session, or is a consistent standby that refuses SQL.
     pub async fn wait_answering(&self, limit: Duration) -> Result<(), Error> {
         let begin = Instant::now();
         loop {
             if let ServerProcess::None = self.process().await? {
-                let why = self.last_words("it ended while starting");
+                let why = self.last_words("it exited during startup");
                 return Err(Error::NotRunning { why });
             }
             if self.session().await.is_ok()
@@ -153,7 +156,7 @@ impl Postgres {
             }
             if begin.elapsed() > limit {
                 return Err(Error::TimedOut {
-                    what: "waiting for the server to answer",
+                    what: "waiting for the server to accept connections",
                     limit,
                 });
             }
@@ -175,7 +178,7 @@ impl Postgres {
         self.wait_stopped(limit).await
     }
 
-    /// Stops in stages that together end within `budget`: fast, immediate, kill (hazards C5).
+    /// Stops the server within `budget`, escalating from fast to immediate shutdown to SIGKILL.
     pub async fn stop_budgeted(&self, budget: Duration) -> Result<StopMode, Error> {
         if self.stop(StopMode::Fast, budget.mul_f64(0.6)).await.is_ok() {
             return Ok(StopMode::Fast);
@@ -185,12 +188,12 @@ impl Postgres {
             .await
             .is_err()
         {
-            self.kill("a stop did not end within its budget").await?;
+            self.kill("shutdown timed out").await?;
         }
         Ok(StopMode::Immediate)
     }
 
-    /// Kills every process of this server; returns when that is verified.
+    /// Kills every process of this server, and returns once that is verified.
     pub async fn kill(&self, reason: &str) -> Result<(), Error> {
         self.drop_session().await;
         Ok(self.supervisor().kill(reason).await?)
@@ -210,8 +213,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Lets these members in by hba and no others; whether that was not so already. Everything else in
-    /// the configuration stays as it is.
+    /// Admits exactly these members in `pg_hba.conf`, leaving the rest of the configuration as it
+    /// is. Returns whether the list changed.
     pub async fn admit_members(&self, members: &[MemberAddress]) -> Result<bool, Error> {
         if self.inputs().members == members {
             return Ok(false);
@@ -221,32 +224,34 @@ impl Postgres {
         Ok(true)
     }
 
-    /// Changes a part of the configuration and leaves the rest as it is then: two edits at once never
-    /// undo one another.
+    /// Edits the current configuration under the change lock and applies it, so that concurrent
+    /// edits never undo each other.
     pub async fn edit_config(&self, edit: impl FnOnce(&mut ConfigInputs)) -> Result<(), Error> {
-        let _turn = self.inner.change.lock().await;
+        let _lock = self.inner.change.lock().await;
         let mut inputs = self.inputs();
         edit(&mut inputs);
         self.apply_config_in_turn(&inputs).await
     }
 
-    /// Follows an upstream. The caller has proved that our WAL is on its line (DESIGN section 7).
+    /// Starts following `upstream`. The caller must have verified that our WAL is a prefix of the
+    /// upstream's (`docs/internals/design.md`, section 7).
     pub async fn attach(&self, upstream: Upstream) -> Result<(), Error> {
         self.edit_config(|inputs| inputs.upstream = Some(upstream))
             .await
     }
 
-    /// Lets clients in.
+    /// Admits clients in `pg_hba.conf`.
     pub async fn open_gate(&self) -> Result<(), Error> {
         self.edit_config(|inputs| inputs.gate = Gate::Open).await
     }
 
-    /// Lets no new client in. Sessions already open stay; see `end_client_sessions`.
+    /// Rejects new client connections. Open sessions continue; see
+    /// [`Postgres::end_client_sessions`].
     pub async fn close_gate(&self) -> Result<(), Error> {
         self.edit_config(|inputs| inputs.gate = Gate::Closed).await
     }
 
-    /// Ends every client session but ours; returns how many were told to end.
+    /// Terminates all client sessions except the daemon's, and returns how many were signalled.
     pub async fn end_client_sessions(&self) -> Result<u64, Error> {
         let session = self.session().await?;
         let row = session
@@ -255,20 +260,20 @@ impl Postgres {
         Ok(u64::try_from(row.get::<_, i64>(0)).unwrap_or(0))
     }
 
-    /// Terminates up to `most` client sessions by signal, idle ones first; returns how many.
-    pub(super) async fn terminate_clients(&self, most: usize) -> Result<usize, Error> {
+    /// Terminates up to `max_count` client sessions by signal, idle ones first. Returns how many.
+    pub(super) async fn terminate_clients(&self, max_count: usize) -> Result<usize, Error> {
         let ServerProcess::Running { pid, .. } = self.process().await? else {
             return Ok(0);
         };
         let mut clients = processes::clients(pid);
-        clients.truncate(most);
+        clients.truncate(max_count);
         for client in &clients {
             processes::signal(*client, Signal::SIGTERM);
         }
         Ok(clients.len())
     }
 
-    /// While clients are kept out: who is left, and how far the standby whose name begins so is.
+    /// The drain progress, for the standby whose application name starts with `standby`.
     pub async fn look_at_drain(&self, standby: &str) -> Result<Drain, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
@@ -281,7 +286,7 @@ impl Postgres {
         })
     }
 
-    /// CHECKPOINT, in a session of its own, because it may take long.
+    /// Runs CHECKPOINT in a separate session, because it may take long.
     pub async fn checkpoint(&self, limit: Duration) -> Result<(), Error> {
         self.connect_with(limit)
             .await?
@@ -289,8 +294,8 @@ impl Postgres {
             .await
     }
 
-    /// Managed parameters that come from somewhere else than our files (DESIGN 5.6): they are
-    /// removed from `postgresql.auto.conf`, and named for the event.
+    /// Removes managed parameters from `postgresql.auto.conf` and reloads. Returns the names of all
+    /// managed parameters that were set outside our files, for the event log.
     pub async fn take_foreign_settings(&self) -> Result<Vec<String>, Error> {
         let session = self.session().await?;
         let own = self.state_path("postgresql.conf").display().to_string();
@@ -308,7 +313,7 @@ impl Postgres {
             }
         }
         if !names.is_empty() {
-            let _turn = self.inner.change.lock().await;
+            let _lock = self.inner.change.lock().await;
             self.reload_after(self.config_loaded().await?).await?;
         }
         Ok(names)

@@ -1,7 +1,7 @@
 //! The daemon's sessions, isolated from the defaults of the cluster, its databases and its roles.
 //!
-//! All sessions are over the Unix socket, with `synchronous_commit = local`: with a fence name in
-//! force a session of ours would otherwise wait for ever (DESIGN 5.9). Every call has a limit.
+//! All sessions use the Unix socket and `synchronous_commit = local`; otherwise they would wait
+//! forever while `synchronous_standby_names` names no real standby. Every call has a timeout.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -53,12 +53,11 @@ impl FromSql<'_> for Text {
     }
 }
 
-/// One session. Dropping it ends it.
+/// A database session. Dropping it disconnects.
 pub(super) struct Session {
     client: Client,
     database: String,
-    /// Statements the server has parsed and planned already: the same few are asked many times a
-    /// second.
+    /// A cache of prepared statements: the same few run many times per second.
     prepared: Mutex<HashMap<String, Statement>>,
     driver: tokio::task::JoinHandle<()>,
 }
@@ -79,7 +78,7 @@ impl Session {
                 source: Box::new(source),
             })?;
         let driver = tokio::spawn(async move {
-            // An error here ends the session; whoever uses it next sees it closed.
+            // An error here closes the session, which its next user notices.
             let _ = connection.await;
         });
         Ok(Session {
@@ -95,7 +94,7 @@ impl Session {
         &self.database
     }
 
-    /// Whether the server or the socket has gone.
+    /// Whether the connection has been closed.
     pub fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
@@ -107,11 +106,11 @@ impl Session {
         statement: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, Error> {
-        let asked = async {
+        let query_future = async {
             let prepared = self.prepared(statement).await?;
             self.client.query(&prepared, parameters).await
         };
-        timeout(limit, asked)
+        timeout(limit, query_future)
             .await
             .map_err(|_| Error::SqlTimedOut { limit })?
             .map_err(|source| Error::Sql {
@@ -120,8 +119,8 @@ impl Session {
     }
 
     async fn prepared(&self, text: &str) -> Result<Statement, tokio_postgres::Error> {
-        let known = lock(&self.prepared).get(text).cloned();
-        if let Some(statement) = known {
+        let cached = lock(&self.prepared).get(text).cloned();
+        if let Some(statement) = cached {
             return Ok(statement);
         }
         let statement = self.client.prepare(text).await?;
@@ -129,7 +128,7 @@ impl Session {
         Ok(statement)
     }
 
-    /// Has statements parsed that will be run later; those that are known already cost nothing.
+    /// Prepares statements for later use, skipping those that are already cached.
     pub async fn prepare(&self, limit: Duration, statements: &[&str]) -> Result<(), Error> {
         for statement in statements {
             timeout(limit, self.prepared(statement))
@@ -165,7 +164,7 @@ impl Session {
 }
 
 impl Postgres {
-    /// Has the server parse and plan now what a hand-over will ask of it. Again it costs nothing, as long as the
+    /// Prepares the statements of a switchover in advance. Repeated calls are free while the
     /// session lives.
     pub async fn prepare_hand_over(&self) -> Result<(), Error> {
         let session = self.session().await?;
@@ -197,22 +196,22 @@ impl Postgres {
         Session::open(&config, limit).await
     }
 
-    /// The kept session, opened again if it was lost.
+    /// The shared session, reconnected if it was lost.
     pub(super) async fn session(&self) -> Result<Arc<Session>, Error> {
-        let mut kept = self.kept_session().lock().await;
-        if let Some(session) = kept.as_ref()
+        let mut shared = self.kept_session().lock().await;
+        if let Some(session) = shared.as_ref()
             && !session.is_closed()
         {
             return Ok(Arc::clone(session));
         }
         let session = Arc::new(self.connect().await?);
-        *kept = Some(Arc::clone(&session));
-        drop(kept);
+        *shared = Some(Arc::clone(&session));
+        drop(shared);
         self.set_up_kept(&session).await?;
         Ok(session)
     }
 
-    /// Replaces the kept session. The old one stays if no connection slot is free.
+    /// Replaces the shared session. The old one stays if no connection slot is free.
     pub(super) async fn replace_session(&self) -> Result<(), Error> {
         let session = Arc::new(self.connect().await?);
         self.set_up_kept(&session).await?;
@@ -224,13 +223,13 @@ impl Postgres {
         let limit = self.limits().connect;
         // Well below the limit of an observation, so that a catalog lock is an error, not a hang.
         session.batch(limit, "SET lock_timeout = 50").await?;
-        // On a busy host every answer would cost a turn behind all other sessions.
+        // On a busy host, every reply would otherwise wait for CPU behind all other sessions.
         let row = session.query_one(limit, OWN_PID, &[]).await?;
         self.supervisor().hasten(row.get(0)).await;
         Ok(())
     }
 
-    /// A new session, or the kept one if the server refuses more.
+    /// A new session, or the shared one if the server refuses new connections.
     pub(super) async fn new_or_kept_session(&self) -> Result<Arc<Session>, Error> {
         match self.connect().await {
             Err(error) if error.is_refusal() => self.session().await,
@@ -238,7 +237,7 @@ impl Postgres {
         }
     }
 
-    /// Forgets the kept session.
+    /// Closes the shared session.
     pub(super) async fn drop_session(&self) {
         *self.kept_session().lock().await = None;
     }

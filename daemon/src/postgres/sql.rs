@@ -2,8 +2,8 @@
 
 pub(super) use super::session::Session;
 
-/// Everything `observe` needs in one row; see `status` for the columns. It is asked several times a second: one look
-/// at the processes, and none at their databases and roles, which the view `pg_stat_activity` adds.
+/// Everything that `observe` needs, in one row; see `status` for the columns. It runs several times
+/// per second, so it scans the backends once and avoids the joins of the `pg_stat_activity` view.
 pub(super) const OBSERVE: &str = "\
 SELECT r.recovering, \
   (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8 AS started, \
@@ -46,27 +46,28 @@ SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(NULL) \
 WHERE datid IS NOT NULL AND pid <> pg_backend_pid() \
   AND (backend_xmin IS NOT NULL OR pid IN (SELECT pid FROM pg_locks WHERE locktype <> 'advisory'))";
 
-/// Where the WAL that is flushed ends; no row in recovery.
+/// The end of the flushed WAL. Returns no row in recovery.
 pub(super) const FLUSHED: &str = "\
 SELECT file_name AS segment, file_offset AS place \
 FROM pg_walfile_name_offset(CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END) \
 WHERE file_name IS NOT NULL";
 
-/// The values in force of the parameters that a promotion may find too low.
+/// The current values of the parameters that recovery requires to be at least the primary's.
 pub(super) const RECOVERY_PARAMETERS_IN_FORCE: &str = "\
 SELECT name, setting::int8 AS value FROM pg_settings WHERE name = ANY($1)";
 
-/// Replay goes on, whoever paused it.
+/// Resumes paused replay.
 pub(super) const RESUME_REPLAY: &str = "SELECT pg_wal_replay_resume()";
 
-/// Whether it is in recovery, whether it has anybody to follow, and the last restartpoint's timeline.
+/// Whether the server is in recovery and has a WAL source, its replay position, and the timeline of
+/// its last restartpoint.
 pub(super) const IS_SEALED: &str = "SELECT pg_is_in_recovery() AS recovering, \
   (SELECT timeline_id FROM pg_control_checkpoint()) AS timeline, \
   current_setting('primary_conninfo') <> '' OR current_setting('restore_command') <> '' AS follows, \
   coalesce((pg_last_wal_replay_lsn() - '0/0')::int8, 0) AS ended, \
   pg_size_bytes(current_setting('wal_segment_size')) AS segment";
 
-/// The timeline it writes on, as eight hexadecimal digits; null while it is in recovery.
+/// The current timeline as eight hexadecimal digits; null in recovery.
 pub(super) const PROMOTED_ONTO: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() \
   THEN substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END";
 
@@ -74,7 +75,7 @@ pub(super) const PROMOTED_ONTO: &str = "SELECT CASE WHEN NOT pg_is_in_recovery()
 pub(super) const CONFIG_LOADED: &str =
     "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8";
 
-/// The process behind a session.
+/// The PID of the session's backend.
 pub(super) const OWN_PID: &str = "SELECT pg_backend_pid()";
 
 /// The walsenders.
@@ -86,12 +87,13 @@ SELECT application_name, usename::text AS usename, coalesce(host(client_addr), '
   (extract(epoch FROM backend_start) * 1000)::int8 AS started, pid, slot_name::text AS slot \
 FROM pg_stat_replication LEFT JOIN pg_replication_slots ON active_pid = pid";
 
-/// Our walsenders' slots and whether they are in use.
+/// The permanent physical slots and whether they are active.
 pub(super) const SLOTS: &str = "\
 SELECT slot_name::text AS slot_name, active, (restart_lsn - '0/0')::int8 AS restart, wal_status, \
   pg_is_in_recovery() AND NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL AS holds_rows FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
 
-/// Every slot but those of sessions, as `FoundSlot` has it. The last three columns came with 17.
+/// All slots, with the fields of `FoundSlot`. Columns that older versions lack are read through
+/// `to_jsonb`.
 pub(super) const ALL_SLOTS: &str = "\
 SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text AS plugin, s.active, \
   (s.restart_lsn - '0/0')::int8 AS restart, s.temporary, \
@@ -106,55 +108,56 @@ SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text A
     true)).size IS NOT NULL AS has_snapshot, pg_is_in_recovery() AS in_recovery \
 FROM pg_replication_slots s CROSS JOIN LATERAL (SELECT to_jsonb(s)) AS more(of)";
 
-/// A physical slot that keeps WAL from now on.
+/// Creates a physical slot that reserves WAL immediately.
 pub(super) const CREATE_PHYSICAL_SLOT: &str =
     "SELECT pg_create_physical_replication_slot($1::text::name, true)";
 
-/// A logical slot of the database it is asked in. Before 17.
+/// Creates a logical slot in the current database (before PostgreSQL 17).
 pub(super) const CREATE_LONELY_SLOT: &str =
     "SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name)";
 
-/// One which PostgreSQL takes along to standbys. From 17 on.
+/// Creates a logical slot that PostgreSQL synchronizes to standbys (17 and later).
 pub(super) const CREATE_LOGICAL_SLOT: &str = "\
 SELECT pg_create_logical_replication_slot($1::text::name, $2::text::name, false, false, true)";
 
-/// Moves a slot that nobody uses; never beyond what the server has.
+/// Advances an inactive slot, at most to the end of the server's WAL.
 pub(super) const ADVANCE_SLOT: &str = "\
 SELECT pg_replication_slot_advance($1::text::name, least($2::text::pg_lsn, \
   CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END))";
 
-/// Drops a slot that nobody uses.
+/// Drops an inactive slot.
 pub(super) const DROP_SLOT: &str = "SELECT pg_drop_replication_slot($1::text::name)";
 
-/// Tells whoever uses a slot to end.
+/// Terminates the backend that is using a slot.
 pub(super) const END_USER_OF_SLOT: &str = "\
 SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots \
 WHERE slot_name = $1::text::name AND active_pid IS NOT NULL";
 
-/// The same as `DROP_SLOT`, if it is there.
+/// Like `DROP_SLOT`, but ignores a missing slot.
 pub(super) const DROP_SLOT_IF_THERE: &str = "\
 SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1::text::name";
 
-/// What the server cannot read in the hba file that lies there now. Lines that cannot match for want of TLS or
-/// GSSAPI are read all the same.
+/// The errors in the `pg_hba.conf` on disk. Lines that cannot match because TLS or GSSAPI is
+/// disabled are not errors.
 pub(super) const HBA_PROBLEMS: &str = "\
 SELECT line_number, error FROM pg_hba_file_rules \
 WHERE error IS NOT NULL AND error NOT LIKE '%cannot match because%' ORDER BY line_number";
 
-/// Fails for a pattern that is none.
+/// Fails for an invalid regular expression.
 pub(super) const READS_PATTERN: &str = "SELECT regexp_match('', $1::text) IS NULL";
 
-/// Which of these only a start can change.
+/// Which of these parameters only a restart can change.
 pub(super) const NEEDS_A_START: &str = "\
 SELECT name FROM pg_settings WHERE name = ANY($1) AND context = 'postmaster'";
 
-/// Ends every session of a client, walsenders and our own excepted.
+/// Terminates all client sessions except walsenders and the daemon's.
 pub(super) const END_CLIENT_SESSIONS: &str = "\
 SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
 WHERE backend_type = 'client backend' AND application_name <> 'clusterd' AND pid <> pg_backend_pid()";
 
-/// How many client sessions there are, how far the standby whose name begins so has flushed, and how far this primary
-/// has: read in this order, so that "as far" is never said too early.
+/// The number of client sessions, the flush LSN of the standby whose name starts with `$1`, and the
+/// primary's flush LSN. They are read in this order so that the standby never appears caught up too
+/// early.
 pub(super) const DRAIN: &str = "\
 SELECT (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' \
     AND application_name <> 'clusterd' AND pid <> pg_backend_pid()) AS clients, \
@@ -162,14 +165,14 @@ SELECT (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backe
     WHERE starts_with(application_name, $1)), 0)::int8 AS confirmed, \
   (pg_current_wal_flush_lsn() - '0/0')::int8 AS flushed";
 
-/// Parameters whose new value waits for a start, as PostgreSQL remembers it.
+/// The parameters that PostgreSQL marks as pending a restart.
 pub(super) const PENDING_RESTART: &str = "\
 SELECT name, current_setting(name) AS value, boot_val AS default, \
   coalesce(setting = boot_val, false) AS is_default FROM pg_settings \
 WHERE pending_restart ORDER BY name";
 
-/// The default locale of each database whose order may change, and the version of its library on this host. The
-/// column for a locale of ICU has another name from 17 on.
+/// The default locale of each database whose sort order can change, and the collation version on
+/// this host. The ICU locale column was renamed in PostgreSQL 17.
 pub(super) const COLLATIONS: &str = "\
 SELECT DISTINCT locale, version FROM ( \
   SELECT CASE datlocprovider WHEN 'i' \
@@ -179,7 +182,7 @@ SELECT DISTINCT locale, version FROM ( \
   FROM pg_database AS d WHERE datlocprovider IN ('c', 'i')) AS each \
 WHERE locale IS NOT NULL AND version IS NOT NULL";
 
-/// Which server this is, and since when.
+/// The server's version and start time.
 pub(super) const SERVER_START: &str = "\
 SELECT current_setting('server_version') AS version, \
   (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8 AS started";
@@ -188,14 +191,14 @@ SELECT current_setting('server_version') AS version, \
 pub(super) const FOREIGN_SETTINGS: &str = "\
 SELECT name FROM pg_settings WHERE name = ANY($1) AND sourcefile IS NOT NULL AND sourcefile <> $2";
 
-/// The rule in force by the configuration, and when that was read.
+/// The id of the configured sync quorum, and when the configuration was loaded.
 pub(super) const RULE_GIVEN: &str = "\
 SELECT current_setting('clusterd.rule', true) AS rule, \
   ceil(extract(epoch FROM pg_conf_load_time()) * 1000)::int8 AS loaded";
 
-/// Who lowers `synchronous_commit` below what the mode promises: files of the server, roles and
-/// databases, functions of the database this is asked in, and sessions by the statement they ran last.
-/// `is_momentary`: seen only while it ran.
+/// Finds where `synchronous_commit` is lowered: configuration files, roles, databases, functions of
+/// the current database, and the latest statement of each session. `is_momentary` marks the last
+/// kind.
 pub(super) const COMMIT_OVERRIDES: &str = "\
 WITH low AS (SELECT '^synchronous_commit=(off?|local|remote_write|f(a(lse?|l)?)?|no?|0)$' AS pattern) \
 SELECT 'every session (' || f.sourcefile || '): synchronous_commit=' || f.setting AS line, \
@@ -223,26 +226,26 @@ FROM pg_stat_activity a CROSS JOIN LATERAL regexp_match(a.query, \
 WHERE m.found IS NOT NULL AND a.backend_type = 'client backend' AND a.pid <> pg_backend_pid() \
 ORDER BY 1";
 
-/// Ends walsenders by name.
+/// Terminates walsenders by application name.
 pub(super) const END_WALSENDERS: &str = "\
 SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = ANY($1)";
 
-/// Ends these walsenders, and no other process, unless one holds the slot of the member it is named
-/// after by now; how many.
+/// Terminates those of the given PIDs that are walsenders and do not hold the slot of the member
+/// they are named after. Returns their number.
 pub(super) const END_STRANGERS: &str = "\
 SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication WHERE pid = ANY($1) \
 AND NOT EXISTS (SELECT FROM pg_replication_slots \
   WHERE active_pid = pid \
   AND slot_name = 'clusterd_' || replace(split_part(application_name, '~', 1), '-', '_'))";
 
-/// What one backend waits for.
+/// The wait event of one backend.
 pub(super) const WAITS_FOR: &str =
     "SELECT (SELECT wait_event FROM pg_stat_activity WHERE pid = $1)";
 
-/// A record in WAL that is flushed when it returns, and that no table shows.
+/// Commits a WAL record that is flushed on return and changes no table.
 pub(super) const COMMIT_PROBE: &str = "SELECT pg_logical_emit_message(true, 'clusterd', '')";
 
-/// What is asked in a hand-over or a promotion, while the whole cluster waits for every answer.
+/// The statements on the critical path of a switchover or promotion.
 pub(super) const HAND_OVER: &[&str] = &[
     COMMIT_PROBE,
     CONFIG_LOADED,

@@ -1,8 +1,10 @@
-//! What the façade needs from whoever owns the processes of PostgreSQL: in production the guard.
+//! The interface to the owner of PostgreSQL's processes, which is `clusterd-guard` in production.
 //!
-//! Only long programs go this way (postmaster, initdb, pg_basebackup, pg_rewind): they must live
-//! and die with the guard, not with the daemon. Short readers such as pg_controldata do not.
+//! Only long-running processes (postmaster, initdb, pg_basebackup, pg_rewind) go through it,
+//! because their lifetime must be tied to the guard and not to the daemon. Short read-only tools
+//! such as pg_controldata run directly.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -26,34 +28,44 @@ pub struct Program {
 /// What the supervisor knows about the postmaster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerProcess {
-    /// None, and nothing of it is left.
+    /// No process of the server exists.
     None,
-    /// It runs.
+    /// The postmaster is running.
     Running {
         /// Its process id.
         pid: i32,
         /// How long it has been running, in milliseconds.
         for_ms: u64,
     },
-    /// The postmaster is gone, or a kill is under way, and processes of it may be left.
+    /// The postmaster has exited or is being killed, and child processes may remain.
     Ending {
-        /// In words.
+        /// The reason.
         why: String,
     },
 }
 
-/// How a tool ended.
+/// How a tool exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ToolExit {
-    /// By itself, with this code.
+    /// It exited with this code.
     Code(i32),
-    /// By a signal.
+    /// It was killed by this signal.
     Signal(i32),
-    /// The limit passed; it was killed.
+    /// It timed out and was killed.
     TimedOut,
 }
 
-/// The supervisor refused or cannot be reached.
+impl fmt::Display for ToolExit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ToolExit::Code(code) => write!(f, "exit code {code}"),
+            ToolExit::Signal(signal) => write!(f, "signal {signal}"),
+            ToolExit::TimedOut => f.write_str("timed out"),
+        }
+    }
+}
+
+/// The supervisor rejected a request or is unreachable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SupervisorError(pub String);
@@ -61,7 +73,7 @@ pub struct SupervisorError(pub String);
 /// The owner of the processes of one PostgreSQL.
 #[async_trait]
 pub trait Supervisor: Send + Sync + 'static {
-    /// Starts a postmaster; returns its process id. Refused while anything of an older one is left.
+    /// Starts a postmaster and returns its PID. Fails while any process of an earlier one remains.
     async fn start_postmaster(
         &self,
         program: Program,
@@ -69,22 +81,24 @@ pub trait Supervisor: Send + Sync + 'static {
     ) -> Result<i32, SupervisorError>;
     /// Asks the postmaster to stop; does not wait.
     async fn stop(&self, mode: StopMode) -> Result<(), SupervisorError>;
-    /// SIGHUP.
+    /// Sends SIGHUP to the postmaster.
     async fn reload(&self) -> Result<(), SupervisorError>;
-    /// SIGUSR1: look for the `promote` file. Only with a lease armed for this epoch.
+    /// Sends SIGUSR1, which makes the server check for the `promote` file. Requires an armed lease
+    /// for `epoch`.
     async fn promote(&self, epoch: u64) -> Result<(), SupervisorError>;
-    /// Lets a child of the postmaster run before others, as the daemon does. A wish: what fails changes nothing.
+    /// Raises the CPU priority of a child of the postmaster to that of the daemon. Best effort.
     async fn hasten(&self, pid: i32);
-    /// Kills every process of this PostgreSQL and verifies it.
+    /// Kills every process of the server and verifies that none is left.
     async fn kill(&self, reason: &str) -> Result<(), SupervisorError>;
-    /// Looks.
+    /// The state of the server's processes.
     async fn status(&self) -> Result<ServerProcess, SupervisorError>;
-    /// Runs a program to its end, or kills it at the limit. Dropping the future leaves it running.
+    /// Runs a tool to completion, or kills it after `limit`. Dropping the future leaves it running.
     async fn run_tool(
         &self,
         program: Program,
         limit: Option<Duration>,
     ) -> Result<ToolExit, SupervisorError>;
-    /// Kills every tool that still runs, an earlier daemon's too, and waits until none does.
+    /// Kills all running tools, including those of an earlier daemon process, and waits until they
+    /// have exited.
     async fn kill_tools(&self) -> Result<(), SupervisorError>;
 }

@@ -1,8 +1,8 @@
-//! Puts a finished copy in the place of what is there, and keeps what was there.
+//! Swaps a finished copy in for the current directories, and keeps the old ones.
 //!
-//! The old directories stay, renamed and with their links corrected, until `discard_old`
-//! (hazards D10). The surprise: where a place is a mount point, nothing can be renamed over it, so
-//! contents are moved inside it.
+//! The old directories are renamed, with their symbolic links corrected, and kept until
+//! [`Postgres::discard_old`]. A mount point cannot be renamed, so its contents are moved within it
+//! instead.
 
 use std::fs;
 use std::io;
@@ -16,12 +16,13 @@ use super::aside::ASIDE;
 use super::mounts::is_mount_point;
 use super::{Error, Postgres, durable_file, tablespaces};
 
-/// How many unconfirmed old directories are kept at most.
+/// The maximum number of replaced directories kept until a clone is verified.
 const OLD_KEPT: u32 = 2;
-/// Numbers above this are of directories that are being removed.
+/// Directories numbered above this are being deleted.
 const DOOMED: u32 = 10;
 
-/// One directory that is swapped: data, WAL or a tablespace.
+/// A data, WAL or tablespace directory, with the paths of its staged copy and its replaced
+/// versions.
 pub(super) struct Place {
     pub current: PathBuf,
     pub clone: PathBuf,
@@ -29,14 +30,15 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Where the directories lie that earlier clones have replaced here.
+    /// The paths of the directories that earlier clones replaced.
     pub(super) fn olds(&self) -> Vec<PathBuf> {
         (1..=OLD_KEPT)
             .map(|number| numbered(&self.old, number))
             .collect()
     }
 
-    /// Those, and what a swap that was cut off had no number for; each with the name under which it is removed.
+    /// Pairs each replaced directory, including the overflow one of an interrupted swap, with the
+    /// name that it gets for deletion.
     fn doomed(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
         let names = |number| {
             (
@@ -56,7 +58,7 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// Data, WAL, tablespaces.
+    /// The data directory, then the WAL directory, then the tablespaces.
     pub(super) fn all(&self) -> impl Iterator<Item = &Place> {
         let own = std::iter::once(&self.data).chain(&self.wal);
         own.chain(&self.tablespaces)
@@ -64,41 +66,43 @@ impl Places {
 }
 
 impl Postgres {
-    /// How often a clone has been put in place since this daemon began.
+    /// The number of clones swapped in since this daemon process started.
     pub fn swaps(&self) -> u64 {
         self.inner.swaps.load(Ordering::Relaxed)
     }
 
-    /// Removes the directories that clones have replaced, and says whether there were any. Called once the new copy is
-    /// proven, with the [`Postgres::swaps`] of when that began: after another one nothing is removed. They are out of the
-    /// way at once; removing them may take long, and holds up nothing else.
+    /// Deletes the directories that clones replaced, and returns whether there were any.
+    ///
+    /// Call this once the new copy is verified, with the value that [`Postgres::swaps`] had when
+    /// verification began; nothing is deleted if another swap has happened since. Only the rename
+    /// holds the change lock, so the slow deletion blocks nothing else.
     ///
     /// # Errors
-    /// The files.
+    /// A file operation failed.
     pub async fn discard_old(&self, swaps: u64) -> Result<bool, Error> {
-        let places = self.replaced_places()?;
-        let names: Vec<(PathBuf, PathBuf)> = places.iter().flat_map(Place::doomed).collect();
-        // What an earlier daemon did not get to.
+        let dirs = self.replaced_places()?;
+        let names: Vec<(PathBuf, PathBuf)> = dirs.iter().flat_map(Place::doomed).collect();
+        // Finish any deletion that an earlier daemon process began.
         let mut any = remove_beside(&names).await?;
-        let turn = self.inner.change.lock().await;
+        let guard = self.inner.change.lock().await;
         if self.swaps() != swaps {
             return Ok(any);
         }
-        for (old, doomed) in names.iter().filter(|(old, _)| old.exists()) {
-            fs::rename(old, doomed).map_err(file("rename", old))?;
+        for (old, trash) in names.iter().filter(|(old, _)| old.exists()) {
+            fs::rename(old, trash).map_err(file("rename", old))?;
         }
-        drop(turn);
+        drop(guard);
         any |= remove_beside(&names).await?;
         Ok(any)
     }
 
     fn replaced_places(&self) -> Result<Vec<Place>, Error> {
-        let mut places = self.tablespace_places();
-        places.push(self.place(&self.options().data_dir)?);
+        let mut dirs = self.tablespace_places();
+        dirs.push(self.place(&self.options().data_dir)?);
         if let Some(dir) = &self.options().wal_dir {
-            places.push(self.place(dir)?);
+            dirs.push(self.place(dir)?);
         }
-        Ok(places)
+        Ok(dirs)
     }
 
     pub(super) fn data_place(&self) -> Result<Place, Error> {
@@ -107,24 +111,25 @@ impl Postgres {
         self.place(data_dir)
     }
 
-    /// Where clone and old directory of `current` lie: beside it, or inside it when it cannot be renamed.
+    /// The staging and old paths for `current`: next to it, or inside it if it cannot be renamed.
     pub(super) fn place(&self, current: &Path) -> Result<Place, Error> {
         if is_mount_point(current) {
             return Ok(tablespaces::tablespace(current.to_owned()));
         }
-        let beside = |suffix: &str| {
+        let sibling = |suffix: &str| {
             let mut name = current.as_os_str().to_owned();
             name.push(suffix);
             PathBuf::from(name)
         };
         Ok(Place {
             current: current.to_owned(),
-            clone: beside(".clone-new"),
-            old: beside(".old"),
+            clone: sibling(".clone-new"),
+            old: sibling(".old"),
         })
     }
 
-    /// Swaps every place, data last, and makes the links of both copies name their own parts.
+    /// Swaps all directories, the data directory last, and points the symbolic links of each copy
+    /// at its own directories.
     pub(super) fn swap_in(
         &self,
         data: &Place,
@@ -132,13 +137,13 @@ impl Postgres {
         tablespaces: &[Place],
     ) -> Result<(), Error> {
         self.inner.swaps.fetch_add(1, Ordering::Relaxed);
-        // What each path that a link may name is called afterwards: of the copy, and of the old one.
+        // The old and new link targets, for the new copy and for the replaced one.
         let mut renamed = Vec::new();
         let mut outdated = Vec::new();
-        for place in tablespaces.iter().chain(wal) {
-            let old = self.swap(place)?;
-            renamed.push((place.clone.clone(), place.current.clone()));
-            outdated.extend(old.map(|old| (place.current.clone(), old)));
+        for dir in tablespaces.iter().chain(wal) {
+            let old = self.swap(dir)?;
+            renamed.push((dir.clone.clone(), dir.current.clone()));
+            outdated.extend(old.map(|old| (dir.current.clone(), old)));
         }
         relink(&data.clone, &renamed)?;
         match self.swap(data)? {
@@ -147,39 +152,39 @@ impl Postgres {
         }
     }
 
-    /// Puts the clone in the place of what is there; answers where the latter is kept.
-    fn swap(&self, place: &Place) -> Result<Option<PathBuf>, Error> {
-        let is_new = is_nothing(&place.current);
+    /// Swaps one directory, and returns where its previous contents are kept.
+    fn swap(&self, dir: &Place) -> Result<Option<PathBuf>, Error> {
+        let is_new = is_nothing(&dir.current);
         let old = (1..=OLD_KEPT)
-            .map(|number| numbered(&place.old, number))
+            .map(|number| numbered(&dir.old, number))
             .find(|path| !path.exists())
             .filter(|_| !is_new);
-        if place.clone.starts_with(&place.current) {
-            self.swap_inside(place, old.as_deref(), is_new)?;
+        if dir.clone.starts_with(&dir.current) {
+            self.swap_inside(dir, old.as_deref(), is_new)?;
         } else {
             match &old {
                 Some(old) => {
-                    fs::rename(&place.current, old).map_err(file("rename", &place.current))?
+                    fs::rename(&dir.current, old).map_err(file("rename", &dir.current))?
                 }
-                None => remove_tree(&place.current)?,
+                None => remove_tree(&dir.current)?,
             }
-            fs::rename(&place.clone, &place.current).map_err(file("rename", &place.clone))?;
+            fs::rename(&dir.clone, &dir.current).map_err(file("rename", &dir.clone))?;
         }
-        let parent = place.current.parent().unwrap_or(Path::new("/"));
-        durable_file::sync_directory(parent).map_err(file("make durable", parent))?;
+        let parent = dir.current.parent().unwrap_or(Path::new("/"));
+        durable_file::sync_directory(parent).map_err(file("fsync", parent))?;
         Ok(old)
     }
 
-    fn swap_inside(&self, place: &Place, old: Option<&Path>, is_new: bool) -> Result<(), Error> {
-        let doomed = numbered(&place.old, OLD_KEPT + 1);
+    fn swap_inside(&self, dir: &Place, old: Option<&Path>, is_new: bool) -> Result<(), Error> {
+        let trash = numbered(&dir.old, OLD_KEPT + 1);
         if !is_new {
-            let old = old.unwrap_or(&doomed);
+            let old = old.unwrap_or(&trash);
             durable_file::make_directory(old, self.owner())?;
-            move_contents(&place.current, old).map_err(file("move", &place.current))?;
+            move_contents(&dir.current, old).map_err(file("move", &dir.current))?;
         }
-        move_contents(&place.clone, &place.current).map_err(file("move", &place.clone))?;
-        fs::remove_dir(&place.clone).map_err(file("remove", &place.clone))?;
-        remove_tree(&doomed)
+        move_contents(&dir.clone, &dir.current).map_err(file("move", &dir.clone))?;
+        fs::remove_dir(&dir.clone).map_err(file("remove", &dir.clone))?;
+        remove_tree(&trash)
     }
 }
 
@@ -191,7 +196,8 @@ fn file<'a>(verb: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Err
     }
 }
 
-/// Corrects `pg_wal` and the links in `pg_tblspc` of a data directory; both hold absolute paths.
+/// Updates the symbolic links `pg_wal` and `pg_tblspc/*` of a data directory, which hold absolute
+/// paths.
 pub(super) fn relink(data_dir: &Path, renamed: &[(PathBuf, PathBuf)]) -> Result<(), Error> {
     let mut links = vec![data_dir.join("pg_wal")];
     if let Ok(entries) = fs::read_dir(data_dir.join("pg_tblspc")) {
@@ -210,7 +216,7 @@ pub(super) fn relink(data_dir: &Path, renamed: &[(PathBuf, PathBuf)]) -> Result<
     Ok(())
 }
 
-/// Empties a directory that was made by us; the directory itself stays, and what a restore has moved aside.
+/// Empties one of our directories, except for `lost+found` and pre-restore data.
 pub(super) fn empty_directory(path: &Path) -> Result<(), Error> {
     let Ok(entries) = fs::read_dir(path) else {
         return Ok(());
@@ -223,14 +229,14 @@ pub(super) fn empty_directory(path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes the second of each pair; whether there was one.
+/// Deletes the second path of each pair on a blocking thread. Returns whether any existed.
 async fn remove_beside(names: &[(PathBuf, PathBuf)]) -> Result<bool, Error> {
     let mut any = false;
-    for (_, doomed) in names.iter().filter(|(_, doomed)| doomed.exists()) {
+    for (_, trash) in names.iter().filter(|(_, trash)| trash.exists()) {
         any = true;
-        let owned = doomed.clone();
+        let owned = trash.clone();
         let removed = tokio::task::spawn_blocking(move || remove_tree(&owned)).await;
-        removed.unwrap_or_else(|lost| Err(file("remove", doomed)(io::Error::other(lost))))?;
+        removed.unwrap_or_else(|error| Err(file("remove", trash)(io::Error::other(error))))?;
     }
     Ok(any)
 }
@@ -255,7 +261,7 @@ fn numbered(path: &Path, number: u32) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Whether a directory is not there or holds nothing worth keeping.
+/// Whether a directory is missing, or contains only `lost+found` and our staging directories.
 pub(super) fn is_nothing(path: &Path) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries
@@ -266,7 +272,7 @@ pub(super) fn is_nothing(path: &Path) -> bool {
     }
 }
 
-/// Moves everything but the places of other copies.
+/// Moves all entries except `lost+found` and our staging directories.
 pub(super) fn move_contents(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)?.flatten() {
         let name = entry.file_name();

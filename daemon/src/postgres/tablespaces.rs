@@ -1,5 +1,7 @@
-//! Tablespaces move with the data directory that leads to them, each within its own directory: that one may be a volume, or
-//! lie where only root can rename.
+//! Moves tablespaces along with their data directory.
+//!
+//! The contents move within each tablespace directory, because that may be a mount point or have a
+//! parent that only root can write.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,17 +17,18 @@ use super::{Error, Postgres};
 
 const PLACES: &str = "SELECT pg_tablespace_location(oid) FROM pg_tablespace";
 
-/// Whether every tablespace was there at the checkpoint where a backup would begin: by the transactions that created them.
+/// Whether every tablespace already existed at the checkpoint where a backup would start, judging
+/// by the transactions that created them.
 const ARE_OLDER: &str = "SELECT pg_is_in_recovery() IS FALSE OR NOT EXISTS (SELECT FROM pg_tablespace \
     WHERE pg_tablespace_location(oid) <> '' AND age(xmin) <= age(split_part(next_xid, ':', 2)::xid)) \
     FROM pg_control_checkpoint()";
 
-/// Judgement: twice PostgreSQL's default for `checkpoint_timeout`.
+/// Twice PostgreSQL's default `checkpoint_timeout`.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(600);
-/// How often it is looked for.
+/// How often to check for a new checkpoint.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Where the tablespaces of a data directory lie.
+/// The tablespace directories that a data directory links to.
 pub(super) fn linked(data: &Path) -> Vec<PathBuf> {
     let links = fs::read_dir(data.join("pg_tblspc")).into_iter().flatten();
     let targets = links
@@ -34,96 +37,102 @@ pub(super) fn linked(data: &Path) -> Vec<PathBuf> {
     targets.filter(|target| target.is_absolute()).collect()
 }
 
-/// Moves the content of every tablespace that `data` leads to, and lets it lead there. None: where PostgreSQL has it. What was
-/// moved before an interruption stays.
+/// Moves the contents of every tablespace of `data` from one slot to another and updates the links.
+/// `None` is the location that PostgreSQL uses. Can be repeated after an interruption.
 pub(super) fn move_all(data: &Path, from: Option<Shelf>, to: Option<Shelf>) -> Result<(), Error> {
-    let is_on = |place: &Path, shelf: Option<Shelf>| {
-        shelf.is_some_and(|shelf| home_of(place, shelf.word()).is_some())
+    let is_in_slot = |path: &Path, slot: Option<Shelf>| {
+        slot.is_some_and(|slot| home_of(path, slot.word()).is_some())
     };
     let mut moved = Vec::new();
-    for place in linked(data).into_iter().filter(|place| !is_on(place, to)) {
+    for path in linked(data).into_iter().filter(|path| !is_in_slot(path, to)) {
         let home = match from {
-            None => Some(place.as_path()),
-            Some(shelf) => home_of(&place, shelf.word()),
+            None => Some(path.as_path()),
+            Some(slot) => home_of(&path, slot.word()),
         };
         let Some(home) = home else { continue };
-        let next = to.map_or(home.to_owned(), |shelf| within(home, shelf.word()));
+        let next = to.map_or(home.to_owned(), |slot| within(home, slot.word()));
         if to == Some(Shelf::Doomed) {
             remove_tree(&next)?;
         }
-        shift(&place, &next)?;
-        moved.push((place.clone(), next));
+        shift(&path, &next)?;
+        moved.push((path.clone(), next));
     }
     relink(data, &moved)
 }
 
-/// Removes what a data directory has on this shelf.
-pub(super) fn remove_all(data: &Path, shelf: Shelf) -> Result<(), Error> {
-    let places = linked(data).into_iter();
-    let is_on = |place: &PathBuf| home_of(place, shelf.word()).is_some();
-    places
-        .filter(is_on)
-        .try_for_each(|place| remove_tree(&place))
+/// Deletes the tablespaces of a data directory that are in this slot.
+pub(super) fn remove_all(data: &Path, slot: Shelf) -> Result<(), Error> {
+    let paths = linked(data).into_iter();
+    let is_in_slot = |path: &PathBuf| home_of(path, slot.word()).is_some();
+    paths
+        .filter(is_in_slot)
+        .try_for_each(|path| remove_tree(&path))
 }
 
 impl Postgres {
-    /// The directories of tablespaces that the present data directory leads to.
+    /// The tablespace directories of the current data directory.
     pub(super) fn tablespace_places(&self) -> Vec<Place> {
         let homes = linked(&self.options().data_dir).into_iter();
         homes.filter(|home| home.is_dir()).map(tablespace).collect()
     }
 
-    /// Those of the source that the present data directory does not lead to. None where its role for pg_rewind is not let in, as
-    /// by the source of a standby cluster: pg_basebackup then makes them where they lie, or says why it cannot.
+    /// The source's tablespaces that the current data directory does not have. Empty if the source
+    /// rejects the rewind role, as the source of a standby cluster may. pg_basebackup then creates
+    /// them at their original paths, or reports why it cannot.
     pub(super) async fn tablespaces_of(&self, upstream: &Upstream, known: &[Place]) -> Vec<Place> {
         let query = async {
             let to = self.check_rewind_login(upstream).await?;
             let arguments = ["-XAtqw0", "-d", &to, "-c", PLACES].map(str::to_owned);
             self.read_tool("psql", &arguments).await
         };
-        let said = match query.await {
-            Ok(said) if said.success => said.stdout,
-            Ok(said) => {
+        let output = match query.await {
+            Ok(output) if output.success => output.stdout,
+            Ok(output) => {
                 tracing::info!(
-                    why = said.stderr,
-                    "the source does not tell of its tablespaces"
+                    why = output.stderr,
+                    "could not list the source server's tablespaces"
                 );
                 return Vec::new();
             }
             Err(error) => {
-                tracing::info!(%error, "the source could not be asked for its tablespaces");
+                tracing::info!(%error, "could not query the source server for its tablespaces");
                 return Vec::new();
             }
         };
-        let theirs = said
+        let remote = output
             .split('\0')
-            .map(|place| Path::new(place.trim_end_matches('\n')));
+            .map(|path| Path::new(path.trim_end_matches('\n')));
         let map = &self.options().tablespace_map;
-        let ours = theirs.filter(|it| it.is_absolute()).map(|theirs| {
-            let mapped = map.iter().find(|(it, _)| it == theirs);
-            mapped.map_or(theirs, |(_, ours)| ours).to_owned()
+        let local = remote.filter(|location| location.is_absolute()).map(|remote| {
+            let mapped = map.iter().find(|(source, _)| source == remote);
+            mapped.map_or(remote, |(_, local)| local).to_owned()
         });
-        // What somebody else has there is not moved away: pg_basebackup refuses such a directory.
-        ours.filter(|home| !known.iter().any(|place| place.current == *home) && is_nothing(home))
+        // Never move foreign data away: pg_basebackup rejects a non-empty directory instead.
+        local.filter(|home| !known.iter().any(|path| path.current == *home) && is_nothing(home))
             .map(tablespace)
             .collect()
     }
 
-    /// A backup of a standby begins at a checkpoint that it has replayed. Recovery of one that began before a tablespace was created
-    /// creates it where it lay, which only a host without data allows: so the next checkpoint is waited for.
+    /// Waits for a checkpoint that is newer than every tablespace.
+    ///
+    /// A backup of a standby starts at a replayed checkpoint. If a tablespace was created after it,
+    /// recovery recreates the tablespace at its original path, which works only on a host without
+    /// data.
     pub(super) async fn wait_for_new_tablespaces(&self) -> Result<(), Error> {
-        let until = Instant::now() + CHECKPOINT_LIMIT;
+        let deadline = Instant::now() + CHECKPOINT_LIMIT;
         while !self.has_older_tablespaces().await? {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 tracing::warn!(
-                    "a tablespace is new, and no checkpoint came: this backup can be restored on hosts without data only"
+                    "no checkpoint has followed the creation of a tablespace; this backup \
+                     can be restored only on hosts without data"
                 );
                 return Ok(());
             }
             tracing::info!(
-                "a tablespace is new: the backup waits for the primary's next checkpoint"
+                "the backup is waiting for the primary's next checkpoint because a \
+                 tablespace was just created"
             );
-            // The newest one that was replayed becomes the one to begin at.
+            // Makes the latest replayed checkpoint the backup's starting point.
             self.checkpoint(CHECKPOINT_LIMIT).await?;
             tokio::time::sleep(AGAIN).await;
         }
@@ -136,18 +145,18 @@ impl Postgres {
         Ok(row.await?.get(0))
     }
 
-    /// What `clusterd-backup rebuild` is told for a copy that becomes this member's data.
-    pub(super) fn rebuild_arguments(&self, word: &str) -> Vec<String> {
+    /// The arguments of `clusterd-backup rebuild` for a copy that will become this member's data.
+    pub(super) fn rebuild_arguments(&self, suffix: &str) -> Vec<String> {
         let data = self.options().data_dir.display().to_string();
-        let own = ["--replaces", &data, "--within", word].map(str::to_owned);
+        let own = ["--replaces", &data, "--within", suffix].map(str::to_owned);
         let map = self.options().tablespace_map.iter();
         let map = map
-            .flat_map(|(theirs, ours)| ["--tablespace-mapping".to_owned(), mapping(theirs, ours)]);
+            .flat_map(|(remote, local)| ["--tablespace-mapping".to_owned(), mapping(remote, local)]);
         own.into_iter().chain(map).collect()
     }
 }
 
-/// Copies and what they replace lie within it.
+/// The swap paths of a tablespace, all of which are inside its directory.
 pub(super) fn tablespace(home: PathBuf) -> Place {
     Place {
         clone: within(&home, CLONE),
@@ -156,25 +165,25 @@ pub(super) fn tablespace(home: PathBuf) -> Place {
     }
 }
 
-/// The word of a copy that takes the place of what is there.
+/// The name suffix of a staged clone.
 pub(super) const CLONE: &str = "clone";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// As the steps of a restore do, each twice: it may have been cut off behind any of them.
+    /// Runs the steps of a restore, each twice, as after an interruption.
     #[test]
     fn a_tablespace_goes_aside_and_comes_back_with_its_data_directory() {
-        let place = tempfile::tempdir().expect("a folder");
-        let (data, home) = (place.path().join("data"), place.path().join("fast"));
+        let path = tempfile::tempdir().expect("temporary directory");
+        let (data, home) = (path.path().join("data"), path.path().join("fast"));
         let link = data.join("pg_tblspc/16384");
-        for folder in [&data.join("pg_tblspc"), &home.join("PG_15_1/5")] {
-            fs::create_dir_all(folder).expect("made");
+        for directory in [&data.join("pg_tblspc"), &home.join("PG_15_1/5")] {
+            fs::create_dir_all(directory).expect("made");
         }
         std::os::unix::fs::symlink(&home, &link).expect("linked");
         let is_at = |shelf: Option<Shelf>| {
-            let wanted = shelf.map_or(home.clone(), |it| within(&home, it.word()));
+            let wanted = shelf.map_or(home.clone(), |slot| within(&home, slot.word()));
             assert_eq!(fs::read_link(&link).expect("a link"), wanted);
             assert!(wanted.join("PG_15_1/5").is_dir(), "{wanted:?}");
         };

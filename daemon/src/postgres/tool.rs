@@ -1,7 +1,8 @@
-//! Runs PostgreSQL's programs: long ones through the supervisor, short readers directly.
+//! Runs PostgreSQL's tools: long-running ones through the supervisor, short read-only ones
+//! directly.
 //!
-//! The environment is built from nothing, so that no variable of ours (a password, a locale)
-//! reaches a program; output of long ones goes to a file that nobody has to read.
+//! The environment is built from scratch, so that no variable of the daemon (a password, a locale)
+//! leaks into a tool. Long-running tools write to a file, so they never block on a pipe.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -13,10 +14,10 @@ use super::durable_file::Owner;
 use super::supervisor::{Program, ToolExit};
 use super::{Error, Postgres};
 
-/// What a short tool said.
+/// The result of a short tool.
 #[derive(Clone, Debug)]
 pub struct ToolOutput {
-    /// Whether it ended with 0.
+    /// Whether it exited with code 0.
     pub success: bool,
     /// stdout.
     pub stdout: String,
@@ -24,7 +25,7 @@ pub struct ToolOutput {
     pub stderr: String,
 }
 
-/// The environment of every program.
+/// The environment of every tool.
 pub fn environment(extra: &[(&str, &str)]) -> Vec<(String, String)> {
     let mut env: Vec<(String, String)> = [
         ("PATH", "/usr/local/bin:/usr/bin:/bin"),
@@ -36,7 +37,7 @@ pub fn environment(extra: &[(&str, &str)]) -> Vec<(String, String)> {
     .chain(extra)
     .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
     .collect();
-    // An operator's library path is the one thing a hand-installed PostgreSQL may need from us.
+    // A manually installed PostgreSQL may need the operator's library path.
     if let Ok(path) = std::env::var("LD_LIBRARY_PATH") {
         env.push(("LD_LIBRARY_PATH".to_owned(), path));
     }
@@ -59,12 +60,12 @@ pub fn command(program: &Path, owner: Owner) -> Command {
 }
 
 impl Postgres {
-    /// Where a program of this PostgreSQL is.
+    /// The path of a PostgreSQL binary.
     pub(super) fn program(&self, name: &str) -> PathBuf {
         self.options().bin_dir.join(name)
     }
 
-    /// Runs a short program that only reads, and returns what it said.
+    /// Runs a short read-only tool and returns its output.
     pub(super) async fn read_tool(&self, name: &str, args: &[String]) -> Result<ToolOutput, Error> {
         let limit = self.limits().short_tool;
         let mut command = command(&self.program(name), self.owner());
@@ -89,7 +90,7 @@ impl Postgres {
         })
     }
 
-    /// Runs a long program through the supervisor; returns its output when it ended with 0.
+    /// Runs a long-running tool through the supervisor. Returns its output if it exits with code 0.
     pub(super) async fn run_tool(
         &self,
         name: &str,
@@ -100,7 +101,7 @@ impl Postgres {
             .await
     }
 
-    /// The same with any program; `name` is what it is called in messages and what its log is named by.
+    /// Like `run_tool`, for any executable. `name` is used in messages and for the log file.
     pub(super) async fn run_program(
         &self,
         name: &str,
@@ -112,7 +113,7 @@ impl Postgres {
         super::durable_file::write(&output, b"", 0o600, self.owner())?;
         let mut env = environment(&[]);
         if name == "initdb" {
-            // It chooses the cluster's time zone, which should be the host's.
+            // initdb chooses the cluster's time zone, which should be the host's.
             env.retain(|(key, _)| key != "TZ");
         }
         let program = Program {
@@ -122,9 +123,9 @@ impl Postgres {
             output: output.clone(),
         };
         let exit = self.supervisor().run_tool(program, limit).await?;
-        let said = super::durable_file::read_lossy(&output)?.unwrap_or_default();
+        let log = super::durable_file::read_lossy(&output)?.unwrap_or_default();
         match exit {
-            ToolExit::Code(0) => Ok(said),
+            ToolExit::Code(0) => Ok(log),
             ToolExit::TimedOut => Err(Error::ToolTimedOut {
                 tool: name.to_owned(),
                 limit: limit.unwrap_or_default(),
@@ -132,7 +133,7 @@ impl Postgres {
             ToolExit::Code(_) | ToolExit::Signal(_) => Err(Error::ToolFailed {
                 tool: name.to_owned(),
                 exit,
-                said: tail(&said),
+                output: tail(&log),
             }),
         }
     }

@@ -1,6 +1,8 @@
-//! Parameters are tried by starting with them [L2]. A start that ends with PostgreSQL's own complaint,
-//! with parameters that no earlier start went well with, is followed by one with those that did; only
-//! when that one answers are the parameters to blame.
+//! Falls back to the last working parameters when PostgreSQL fails to start with new ones.
+//!
+//! If a start with untested parameters ends with an error from PostgreSQL, the next start uses
+//! those of the last successful one. The new parameters are reported as rejected only if that
+//! fallback start succeeds.
 
 use std::collections::BTreeMap;
 
@@ -11,29 +13,29 @@ use super::lowering::Least;
 use super::options::ConfigInputs;
 use super::{Error, Postgres, durable_file, lock};
 
-/// Where it is kept, in the state directory.
+/// Stores [`StartTrials`] in the state directory.
 const FILE: &str = "parameter-trials.json";
 
 type Parameters = BTreeMap<String, String>;
 
-/// What starts went well, and what is being tried.
+/// Which parameters the server did and did not start with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Trials {
-    /// With these the last good start was.
+    /// The parameters of the last successful start.
     good: Option<Parameters>,
-    /// A start that has not answered yet.
+    /// The start in progress, until the server responds.
     tried: Option<Tried>,
-    /// With these it could not start.
+    /// The parameters with which the server failed to start.
     refused: Option<Refused>,
-    /// What the last server that answered ran with of what recovery does not lower.
+    /// The recovery parameters of the last server that responded.
     ran_with: BTreeMap<String, u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Tried {
     parameters: Parameters,
-    /// They are the good ones, because the wanted ones failed.
+    /// Whether these are the last working parameters, used because the configured ones failed.
     is_fallback: bool,
 }
 
@@ -41,12 +43,12 @@ struct Tried {
 struct Refused {
     parameters: Parameters,
     why: String,
-    /// A start with the good ones answered afterwards.
+    /// Whether a later start with the last working parameters succeeded.
     is_proven: bool,
 }
 
 impl Trials {
-    /// What a server gets that is to have these.
+    /// The parameters to use: the last working ones if `wanted` was rejected.
     fn instead_of(&self, wanted: Parameters) -> Parameters {
         match (&self.refused, &self.good) {
             (Some(refused), Some(good)) if refused.parameters == wanted => good.clone(),
@@ -54,21 +56,21 @@ impl Trials {
         }
     }
 
-    /// What the end of the last start says, before another one with `wanted`; `complaint` is what
-    /// PostgreSQL said as it ended, since that start began.
-    fn judge(&mut self, wanted: &Parameters, complaint: impl FnOnce() -> Option<String>) {
+    /// Evaluates the previous start before another one with `wanted`. `startup_error` returns the
+    /// error with which that start failed, if any.
+    fn judge(&mut self, wanted: &Parameters, startup_error: impl FnOnce() -> Option<String>) {
         let Some(tried) = self.tried.take() else {
             return;
         };
         if tried.is_fallback {
-            // It is something else.
+            // The fallback failed too, so the parameters are not the cause.
             self.refused = None;
             return;
         }
-        let has_better = self.good.as_ref().is_some_and(|good| good != wanted);
+        let has_fallback = self.good.as_ref().is_some_and(|good| good != wanted);
         if tried.parameters == *wanted
-            && has_better
-            && let Some(why) = complaint()
+            && has_fallback
+            && let Some(why) = startup_error()
         {
             self.refused = Some(Refused {
                 parameters: tried.parameters,
@@ -78,7 +80,7 @@ impl Trials {
         }
     }
 
-    /// A start with what `wanted` becomes begins.
+    /// Records that a start is beginning with `wanted` or its fallback.
     fn begin(&mut self, wanted: Parameters) {
         let parameters = self.instead_of(wanted.clone());
         self.tried = Some(Tried {
@@ -87,10 +89,11 @@ impl Trials {
         });
     }
 
-    /// It answers. One that runs since before anything was kept runs with `present`.
-    fn answered(&mut self, present: Parameters) {
+    /// Records that the server responded. A server that was started before any record existed is
+    /// assumed to run with `current`.
+    fn answered(&mut self, current: Parameters) {
         let Some(tried) = self.tried.take() else {
-            self.good.get_or_insert(present);
+            self.good.get_or_insert(current);
             return;
         };
         if tried.is_fallback {
@@ -103,19 +106,20 @@ impl Trials {
         }
     }
 
-    /// The running server has taken all of `wanted` but what waits for a start.
-    fn in_force(&mut self, wanted: &Parameters, waits: impl Fn(&str) -> bool) {
+    /// Records that the running server has applied `wanted`, except for the parameters pending a
+    /// restart.
+    fn in_force(&mut self, wanted: &Parameters, is_pending: impl Fn(&str) -> bool) {
         if self.tried.is_some() || self.instead_of(wanted.clone()) != *wanted {
             return;
         }
         let good = self.good.get_or_insert_default();
-        good.retain(|name, _| waits(name) || wanted.contains_key(name));
-        for (name, value) in wanted.iter().filter(|(name, _)| !waits(name)) {
+        good.retain(|name, _| is_pending(name) || wanted.contains_key(name));
+        for (name, value) in wanted.iter().filter(|(name, _)| !is_pending(name)) {
             good.insert(name.clone(), value.clone());
         }
     }
 
-    /// What is to blame, while these are wanted.
+    /// The parameters that prevent a start, if `wanted` is the rejected set.
     fn refusal(&self, wanted: &Parameters) -> Option<Refusal> {
         let refused = self.refused.as_ref()?;
         let good = self.good.as_ref()?;
@@ -141,26 +145,27 @@ impl Trials {
 }
 
 impl Postgres {
-    /// Defaults, imported ones, the member's own and the replicated ones, the later over the earlier; or
-    /// those of the last good start, where PostgreSQL has refused to start with them.
+    /// The merged parameters for `inputs` or, if PostgreSQL failed to start with them, those of the
+    /// last successful start.
     pub(super) fn user_parameters(&self, inputs: &ConfigInputs) -> Parameters {
         let wanted = self.wanted_parameters(inputs);
         lock(&self.inner.trials).instead_of(wanted)
     }
 
-    /// Parameters that it could not start with; they are not in force. `start` is what a start would be with: every server
-    /// starts as a standby, whatever it has become since.
+    /// The parameters or access rules that the server rejected and that are not in effect. `start`
+    /// is the configuration for a start: every server starts as a standby, whatever its current
+    /// role.
     pub fn refusal(&self, start: &ConfigInputs) -> Option<Refusal> {
         let wanted = self.wanted_parameters(start);
         let refused = lock(&self.inner.trials).refusal(&wanted);
         refused.or_else(|| self.access_refusal())
     }
 
-    /// PostgreSQL does not take these parameters, as a start of another kind has shown.
-    pub(super) fn note_refused(&self, inputs: &ConfigInputs, said: &str) -> Result<(), Error> {
-        // Ended by somebody, it has refused nothing.
-        let words = fatal_words(said).filter(|words| !words.starts_with("terminating"));
-        let Some(why) = words else {
+    /// Records that PostgreSQL rejected these parameters in a single-user run.
+    pub(super) fn note_refused(&self, inputs: &ConfigInputs, output: &str) -> Result<(), Error> {
+        // A run that was terminated externally has not rejected anything.
+        let message = fatal_words(output).filter(|message| !message.starts_with("terminating"));
+        let Some(why) = message else {
             return Ok(());
         };
         let parameters = self.wanted_parameters(inputs);
@@ -173,12 +178,12 @@ impl Postgres {
         self.keep(&trials)
     }
 
-    /// What the last server that answered ran with of what recovery does not lower.
+    /// The recovery parameters of the last server that responded.
     pub(super) fn ran_with(&self) -> BTreeMap<String, u32> {
         lock(&self.inner.trials).ran_with.clone()
     }
 
-    /// The running server has these.
+    /// Records the recovery parameters of the running server.
     pub(super) fn note_runs_with(&self, values: &Least) -> Result<(), Error> {
         let values = values
             .iter()
@@ -192,14 +197,15 @@ impl Postgres {
         self.keep(&trials)
     }
 
-    /// What an earlier daemon kept.
+    /// Loads the state saved by an earlier daemon process.
     pub(super) fn read_trials(&self) -> Trials {
         let read = durable_file::read(&self.state_path(FILE)).ok().flatten();
         read.and_then(|text| serde_json::from_str(&text).ok())
             .unwrap_or_default()
     }
 
-    /// Before a start: what became of the last one. The configuration is written afterwards.
+    /// Evaluates the previous start. Must be called before the configuration for the next one is
+    /// written.
     pub(super) fn judge_last_start(&self, inputs: &ConfigInputs) {
         let wanted = self.wanted_parameters(inputs);
         let mut trials = lock(&self.inner.trials);
@@ -207,7 +213,8 @@ impl Postgres {
         if let Some(refused) = &trials.refused {
             tracing::warn!(
                 why = refused.why,
-                "the last start was refused; parameters of an earlier one"
+                "PostgreSQL failed to start with the configured parameters; using those of \
+                 the last successful start"
             );
         }
     }
@@ -221,26 +228,27 @@ impl Postgres {
         self.keep(&trials)
     }
 
-    /// Whether a start waits for its first answer.
+    /// Whether the server has not responded since its start.
     pub(super) fn is_on_trial(&self) -> bool {
         let trials = lock(&self.inner.trials);
         trials.tried.is_some() || trials.good.is_none()
     }
 
-    /// The started server has answered.
+    /// Records that the started server has responded.
     pub(super) fn note_answer(&self) -> Result<(), Error> {
-        let present = self.wanted_parameters(&self.inputs());
+        let current = self.wanted_parameters(&self.inputs());
         let mut trials = lock(&self.inner.trials);
-        trials.answered(present);
+        trials.answered(current);
         self.keep(&trials)
     }
 
-    /// What the running server has taken without a start is none of the next start's trial.
-    pub(super) fn note_in_force(&self, waits: impl Fn(&str) -> bool) -> Result<(), Error> {
+    /// Records the parameters applied by a reload as working, so that the next start does not blame
+    /// them.
+    pub(super) fn note_in_force(&self, is_pending: impl Fn(&str) -> bool) -> Result<(), Error> {
         let wanted = self.wanted_parameters(&self.inputs());
         let mut trials = lock(&self.inner.trials);
         let before = trials.good.clone();
-        trials.in_force(&wanted, waits);
+        trials.in_force(&wanted, is_pending);
         if trials.good == before {
             return Ok(());
         }
@@ -254,7 +262,7 @@ impl Postgres {
             path: path.clone(),
             source: error.into(),
         })?;
-        // Not durable: what a power cut takes away is found out again by the next start.
+        // Not durable: the next start rediscovers anything lost in a power failure.
         durable_file::replace(&path, &json, 0o600, self.owner())
     }
 
@@ -265,10 +273,10 @@ impl Postgres {
     }
 }
 
-/// What a server complained of as it ended.
-fn fatal_words(said: &str) -> Option<String> {
-    let (_, words) = said.lines().find_map(|line| line.split_once("FATAL: "))?;
-    Some(words.trim().to_owned())
+/// The message of the first FATAL line in the output.
+fn fatal_words(output: &str) -> Option<String> {
+    let (_, message) = output.lines().find_map(|line| line.split_once("FATAL: "))?;
+    Some(message.trim().to_owned())
 }
 
 #[cfg(test)]
@@ -286,9 +294,9 @@ mod tests {
         trials
     }
 
-    fn start(trials: &mut Trials, buffers: &str, complaint: Option<&str>) -> Parameters {
+    fn start(trials: &mut Trials, buffers: &str, startup_error: Option<&str>) -> Parameters {
         let wanted = parameters(buffers);
-        trials.judge(&wanted, || complaint.map(str::to_owned));
+        trials.judge(&wanted, || startup_error.map(str::to_owned));
         trials.begin(wanted.clone());
         trials.instead_of(wanted)
     }
@@ -300,7 +308,7 @@ mod tests {
         assert_eq!(start(&mut trials, "1PB", None), wanted);
         let got = start(&mut trials, "1PB", Some("could not map memory"));
         assert_eq!(got, parameters("128MB"));
-        assert_eq!(trials.refusal(&wanted), None, "not before it answers");
+        assert_eq!(trials.refusal(&wanted), None, "not blamed before the fallback start succeeds");
         trials.answered(Parameters::new());
         let refusal = trials.refusal(&wanted).expect("a refusal");
         assert_eq!(
@@ -308,7 +316,7 @@ mod tests {
             "shared_buffers = 1PB: could not map memory"
         );
         assert_eq!(refusal.parameters[0].kept.as_deref(), Some("128MB"));
-        // It stays so over a restart, and ends with other parameters.
+        // The rejection persists across a restart, and ends when the parameters change.
         assert_eq!(start(&mut trials, "1PB", None), parameters("128MB"));
         trials.answered(Parameters::new());
         assert!(trials.refusal(&wanted).is_some());
@@ -331,7 +339,7 @@ mod tests {
         let blamed: Vec<&str> = refusal
             .parameters
             .iter()
-            .map(|it| it.name.as_str())
+            .map(|parameter| parameter.name.as_str())
             .collect();
         assert_eq!(blamed, ["shared_buffers"]);
         assert_eq!(trials.instead_of(wanted)["work_mem"], "8MB");
@@ -352,7 +360,7 @@ mod tests {
             "256MB",
             Some("could not create any TCP/IP sockets"),
         );
-        assert_eq!(got, parameters("256MB"), "in turn");
+        assert_eq!(got, parameters("256MB"), "the configured parameters are tried again");
         trials.answered(Parameters::new());
         assert_eq!(trials.refusal(&parameters("256MB")), None);
     }
@@ -365,6 +373,6 @@ mod tests {
         let mut first = Trials::default();
         start(&mut first, "1PB", None);
         let got = start(&mut first, "1PB", Some("could not map memory"));
-        assert_eq!(got, parameters("1PB"), "nothing better is known");
+        assert_eq!(got, parameters("1PB"), "there are no working parameters to fall back to");
     }
 }

@@ -1,6 +1,4 @@
-//! What differs between the supported majors, 13 to 18. Nothing else may ask for the version.
-//!
-//! The surprise: most of what we use did not change; the list is short on purpose.
+//! Differences between the supported major versions, 13 to 18. Version checks belong here.
 
 use std::fmt;
 
@@ -8,11 +6,11 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Major(pub u32);
 
-/// The oldest major that works.
+/// The oldest supported major version.
 pub const OLDEST: Major = Major(13);
 
 impl Major {
-    /// From `postgres (PostgreSQL) 15.18 (Debian …)` or from `PG_VERSION`.
+    /// Parses `postgres (PostgreSQL) 15.18 (Debian …)` or the content of `PG_VERSION`.
     pub fn parse(text: &str) -> Option<Major> {
         let word = text
             .split_whitespace()
@@ -42,7 +40,7 @@ impl Major {
         self.0 >= 17
     }
 
-    /// Checkpoints have statistics of their own, `pg_stat_checkpointer`.
+    /// `pg_stat_checkpointer` exists.
     pub fn has_checkpointer_statistics(self) -> bool {
         self.0 >= 17
     }
@@ -52,17 +50,17 @@ impl Major {
         self.0 >= 16
     }
 
-    /// initdb takes `--set`; before that, values go through a bootstrap run.
+    /// initdb supports `--set`. Older versions need a separate run to record values.
     pub fn initdb_has_set(self) -> bool {
         self.0 >= 16
     }
 
-    /// initdb makes checksums without being asked; being asked is right on every major.
+    /// initdb enables checksums by default. Requesting them works in every version.
     pub fn has_default_checksums(self) -> bool {
         self.0 >= 18
     }
 
-    /// The startup process' wait events that mean "nothing more on disk, I look again soon".
+    /// The startup process's wait events that mean it has run out of WAL and will retry shortly.
     pub fn retry_wait_events(self) -> &'static [&'static str] {
         // 13: documented under Timeout as RecoveryRetrieveRetryInterval; unchanged to 18.
         &["RecoveryRetrieveRetryInterval"]
@@ -73,7 +71,7 @@ impl Major {
         self.0 >= 14
     }
 
-    /// pg_basebackup lets the source compress, and unpacks what comes.
+    /// pg_basebackup supports server-side compression and decompresses what it receives.
     pub fn has_server_compression(self) -> bool {
         self.0 >= 15
     }
@@ -83,7 +81,7 @@ impl Major {
         self.0 >= 15
     }
 
-    /// A new `restore_command` is taken without a restart.
+    /// `restore_command` can be changed with a reload.
     pub fn reloads_restore_command(self) -> bool {
         self.0 >= 14
     }
@@ -94,13 +92,13 @@ impl Major {
     }
 }
 
-/// The version in what `postgres -V` says, in the words of the parameter `server_version`.
-pub fn of_program(said: &str) -> Option<String> {
-    let (_, version) = said.trim().split_once("(PostgreSQL) ")?;
+/// Extracts the version from the output of `postgres -V`, in the format of `server_version`.
+pub fn of_program(output: &str) -> Option<String> {
+    let (_, version) = output.trim().split_once("(PostgreSQL) ")?;
     Some(version.to_owned())
 }
 
-/// Whether this kernel's `syncfs` reports writes that failed. Source: 5.8 and later do, PostgreSQL's
+/// Whether this kernel's `syncfs` reports failed writes, as 5.8 and later do. Source: PostgreSQL's
 /// manual on `recovery_init_sync_method`.
 pub fn syncfs_reports_errors(release: &str) -> bool {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit());

@@ -1,5 +1,5 @@
-//! What a take-over makes of an old server: imported, replaced, worth knowing, refused. Pure: facts
-//! in, findings out, all of them at once.
+//! Assesses a server for takeover: what is imported, what is replaced, warnings and blockers. Pure
+//! functions that report all findings at once.
 
 use std::path::Path;
 
@@ -12,121 +12,122 @@ use crate::postgres::{Imported, OldFacts, OldParameter};
 use super::distribution::Starter;
 use super::standby;
 
-/// Why a take-over is refused, and what would cure it.
+/// A problem that blocks the takeover, and its fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// What is wrong.
     pub what: String,
-    /// What to do about it.
+    /// How to fix it.
     pub cure: String,
 }
 
-/// Everything that is to be said about one old server.
+/// The result of assessing a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// Goes along.
+    /// The configuration that is carried over.
     pub imported: Imported,
-    /// Belongs to clusterd from then on: name and old value.
+    /// Parameters that clusterd will manage, as name and old value.
     pub replaced: Vec<(String, String)>,
-    /// Our config file says something else: name, old value, new value.
+    /// Parameters that our config file overrides, as name, old value and new value.
     pub overruled: Vec<(String, String, String)>,
-    /// Worth knowing before.
+    /// What the operator should know beforehand.
     pub warnings: Vec<String>,
-    /// Each of them is a reason not to do it.
+    /// The problems that block the takeover.
     pub refused: Vec<Refusal>,
 }
 
-/// What the assessment looks at.
+/// The inputs of an assessment.
 #[derive(Debug)]
 pub struct Situation<'a> {
     /// This member's config.
     pub config: &'a Config,
-    /// Its table `[postgres]`.
+    /// Its `[postgres]` table.
     pub postgres: &'a PostgresConfig,
     /// The old server.
     pub facts: &'a OldFacts,
     /// Its port.
     pub port: u16,
-    /// Major version of the configured programs.
+    /// The major version of the configured binaries.
     pub programs: u32,
-    /// What would start the old server again.
+    /// Anything that would start the old server automatically.
     pub starters: &'a [Starter],
 }
 
-/// All findings.
-pub fn assess(situation: &Situation<'_>) -> Findings {
-    let mut found = Findings::default();
-    parameters(situation, &mut found);
-    found.imported.hba = importable_hba(situation, &mut found.refused);
-    found.imported.ident = situation.facts.ident.clone();
-    for line in situation
+/// Runs all checks.
+pub fn assess(input: &Situation<'_>) -> Findings {
+    let mut findings = Findings::default();
+    parameters(input, &mut findings);
+    findings.imported.hba = importable_hba(input, &mut findings.refused);
+    findings.imported.ident = input.facts.ident.clone();
+    for line in input
         .facts
         .ident
         .iter()
         .filter(|line| access::refers_to_file(line))
     {
         refuse(
-            &mut found.refused,
+            &mut findings.refused,
             format!("pg_ident.conf: `{line}` refers to another file, which would not be found"),
-            "write the entries of that file here instead, and reload the old server",
+            "copy that file's entries into this one, and reload the old server",
         );
     }
-    archiving(situation, &mut found);
-    server_itself(situation, &mut found.refused);
-    match &situation.facts.standby {
+    archiving(input, &mut findings);
+    server_itself(input, &mut findings.refused);
+    match &input.facts.standby {
         Some(standby) => {
-            standby::assess(situation, standby, &mut found);
+            standby::assess(input, standby, &mut findings);
         }
         None => {
-            durability(situation, &mut found.refused);
-            warn(situation, &mut found.warnings);
+            durability(input, &mut findings.refused);
+            warn(input, &mut findings.warnings);
         }
     }
-    for starter in situation.starters {
-        found.refused.push(Refusal {
-            what: starter.what.clone(),
-            cure: starter.cure.clone(),
+    for autostart in input.starters {
+        findings.refused.push(Refusal {
+            what: autostart.what.clone(),
+            cure: autostart.cure.clone(),
         });
     }
-    found
+    findings
 }
 
-pub(super) fn refuse(refused: &mut Vec<Refusal>, what: impl Into<String>, cure: impl Into<String>) {
+pub(super) fn refuse(refused: &mut Vec<Refusal>, what: impl Into<String>, fix: impl Into<String>) {
     refused.push(Refusal {
         what: what.into(),
-        cure: cure.into(),
+        cure: fix.into(),
     });
 }
 
-fn parameters(situation: &Situation<'_>, found: &mut Findings) {
-    for OldParameter { name, value, .. } in &situation.facts.parameters {
-        let own = situation.postgres.parameters.get(name);
+fn parameters(input: &Situation<'_>, findings: &mut Findings) {
+    for OldParameter { name, value, .. } in &input.facts.parameters {
+        let own = input.postgres.parameters.get(name);
         let name = name.to_ascii_lowercase();
         match own {
-            // Patroni writes every target, to say that there is none.
+            // Patroni writes every recovery target with an empty value.
             _ if name.starts_with("recovery_target") && value.is_empty() => {}
             _ if parameters::managed(&name).is_some() => {
-                found.replaced.push((name, value.clone()));
+                findings.replaced.push((name, value.clone()));
             }
-            Some(own) if own != value => found.overruled.push((name, value.clone(), own.clone())),
-            None if let Some(why) = parameters::problem(&name, value) => refuse(
-                &mut found.refused,
-                format!("the old server sets {name} = {value}: {why}"),
+            Some(own) if own != value => findings.overruled.push((name, value.clone(), own.clone())),
+            None if let Some(problem) = parameters::problem(&name, value) => refuse(
+                &mut findings.refused,
+                format!("the old server sets {name} = {value}: {problem}"),
                 format!(
-                    "set it there to something else and reload, or write {name} into [postgres.parameters]"
+                    "change it on the old server and reload, or set {name} in \
+                     [postgres.parameters]"
                 ),
             ),
-            // An empty value of an own extension's parameter is one, too.
-            Some(_) | None => drop(found.imported.parameters.insert(name, value.clone())),
+            // An empty value is imported too; it can be meaningful for an extension's parameter.
+            Some(_) | None => drop(findings.imported.parameters.insert(name, value.clone())),
         }
     }
 }
 
-/// A working archiver must have a successor. Its command is not imported, because imported parameters
-/// reach the other members over the network.
-fn archiving(situation: &Situation<'_>, found: &mut Findings) {
+/// Checks that WAL archiving will continue. The old `archive_command` is not imported, because
+/// imported parameters reach the other members over the network.
+fn archiving(input: &Situation<'_>, findings: &mut Findings) {
     let is_set = |name: &str, idle: &[&str]| {
-        let mut parameters = situation.facts.parameters.iter();
+        let mut parameters = input.facts.parameters.iter();
         parameters.any(|old| old.name == name && !idle.contains(&old.value.trim()))
     };
     let no_op = [
@@ -140,60 +141,62 @@ fn archiving(situation: &Situation<'_>, found: &mut Findings) {
     ];
     let archives = is_set("archive_mode", &["off"])
         && (is_set("archive_command", &no_op) || is_set("archive_library", &[""]));
-    if !archives || situation.postgres.archiver.archive_command.is_some() {
+    if !archives || input.postgres.archiver.archive_command.is_some() {
         return;
     }
-    let keep = "set archive_command and restore_command in [postgres.parameters] on every member";
-    if situation.config.backup.is_some() {
-        found.warnings.push(format!("WAL will be archived only to the [backup] repository; to keep the old archiver too, {keep}"));
+    let advice = "set archive_command and restore_command in [postgres.parameters] on every member";
+    if input.config.backup.is_some() {
+        findings.warnings.push(format!("WAL will be archived only to the [backup] repository; to keep the old archiver too, {advice}"));
     } else {
         refuse(
-            &mut found.refused,
+            &mut findings.refused,
             "the old server archives WAL, and archiving would stop",
-            format!("{keep}, or configure [backup]"),
+            format!("{advice}, or configure [backup]"),
         );
     }
 }
 
-/// Lines can be copied as they are, except those that lead to other files.
-fn importable_hba(situation: &Situation<'_>, refused: &mut Vec<Refusal>) -> Vec<String> {
-    let file = situation.facts.hba_file.display();
-    let (lead_away, plain): (Vec<&String>, Vec<&String>) = situation
+/// Returns the lines that can be copied verbatim. References to other files and continuation lines
+/// block the takeover.
+fn importable_hba(input: &Situation<'_>, refused: &mut Vec<Refusal>) -> Vec<String> {
+    let file = input.facts.hba_file.display();
+    let (with_references, plain): (Vec<&String>, Vec<&String>) = input
         .facts
         .hba
         .iter()
         .partition(|line| access::refers_to_file(line));
-    for line in lead_away {
+    for line in with_references {
         refuse(
             refused,
-            format!("{file}: `{line}` leads to another file, which would not be found"),
-            "write the entries of that file here instead, and reload the old server",
+            format!("{file}: `{line}` refers to another file, which would not be found"),
+            "copy that file's entries into this one, and reload the old server",
         );
     }
     if let Some(line) = plain.iter().find(|line| line.ends_with('\\')) {
         refuse(
             refused,
-            format!("{file}: `{line}` goes on in the next line"),
+            format!("{file}: `{line}` continues on the next line"),
             "write it as one line, and reload the old server",
         );
     }
     plain.into_iter().cloned().collect()
 }
 
-fn server_itself(situation: &Situation<'_>, refused: &mut Vec<Refusal>) {
+fn server_itself(input: &Situation<'_>, refused: &mut Vec<Refusal>) {
     let Situation {
         facts, postgres, ..
-    } = situation;
-    if facts.major() != situation.programs {
+    } = input;
+    if facts.major() != input.programs {
         refuse(
             refused,
             format!(
-                "the old server is version {}, the programs in {} are of major {}",
+                "the old server is version {}, but the binaries in {} have major version {}",
                 facts.version,
                 postgres.bin_dir.display(),
-                situation.programs
+                input.programs
             ),
-            "set postgres.bin_dir to the programs of the old server's major; upgrade it later",
+            "set postgres.bin_dir to the binaries of the old server's major version, and \
+             upgrade later",
         );
     }
     if facts.major() < 13 {
@@ -206,29 +209,30 @@ fn server_itself(situation: &Situation<'_>, refused: &mut Vec<Refusal>) {
     if !facts.is_superuser {
         refuse(
             refused,
-            format!("`{}` is no superuser", postgres.superuser),
-            "name a superuser in postgres.superuser",
+            format!("role `{}` is not a superuser", postgres.superuser),
+            "set postgres.superuser to a superuser role",
         );
     }
 }
 
-fn durability(situation: &Situation<'_>, refused: &mut Vec<Refusal>) {
-    let facts = situation.facts;
+fn durability(input: &Situation<'_>, refused: &mut Vec<Refusal>) {
+    let facts = input.facts;
     if facts.wal_level == "minimal" {
         refuse(
             refused,
-            "wal_level = minimal: such a server cannot start in recovery, and every start under \
-             clusterd is one",
-            "ALTER SYSTEM SET wal_level = 'replica'; and restart it at a time of your choice",
+            "wal_level = minimal prevents starting in recovery, which clusterd does at every \
+             start",
+            "run ALTER SYSTEM SET wal_level = 'replica'; and restart the server at a \
+             convenient time",
         );
     }
     if !facts.has_checksums && !facts.has_wal_log_hints {
         refuse(
             refused,
-            "neither data checksums nor wal_log_hints: after a failover it could not be rewound, \
-             only copied anew",
-            "ALTER SYSTEM SET wal_log_hints = on; and restart it at a time of your choice (or, \
-             while it is stopped: pg_checksums --enable)",
+            "neither data checksums nor wal_log_hints are enabled: after a failover, the \
+             server would need a full clone instead of pg_rewind",
+            "run ALTER SYSTEM SET wal_log_hints = on; and restart the server at a convenient \
+             time (or run pg_checksums --enable while it is stopped)",
         );
     }
     for target in &facts.recovery_targets {
@@ -236,87 +240,91 @@ fn durability(situation: &Situation<'_>, refused: &mut Vec<Refusal>) {
         refuse(
             refused,
             format!(
-                "{target} is set: a start in recovery would stop there and lose what came later"
+                "{target} is set: recovery would stop at that target and lose later \
+                 transactions"
             ),
             format!(
-                "ALTER SYSTEM RESET {name}; or remove it from {}; no restart is needed",
+                "run ALTER SYSTEM RESET {name}; or remove it from {}; no restart is needed",
                 facts.config_file.display()
             ),
         );
     }
 }
 
-fn warn(situation: &Situation<'_>, warnings: &mut Vec<String>) {
+fn warn(input: &Situation<'_>, warnings: &mut Vec<String>) {
     let Situation {
         facts,
         postgres,
         config,
         port,
         ..
-    } = situation;
+    } = input;
     let value = |name: &str| {
-        let found = facts.parameters.iter().find(|it| it.name == name);
-        found.map(|it| it.value.as_str()).filter(|v| !v.is_empty())
+        let found = facts.parameters.iter().find(|old| old.name == name);
+        found.map(|old| old.value.as_str()).filter(|v| !v.is_empty())
     };
     if *port != postgres.port {
         warnings.push(format!(
-            "it listens on port {port}, and will on {} (postgres.port): clients must follow",
+            "the server listens on port {port} and will move to port {} (postgres.port); \
+             update the clients",
             postgres.port
         ));
     }
     if facts.prepared > 0 {
         warnings.push(format!(
-            "{} prepared transactions are open; they stay, and block a rewind's and a vacuum's \
-             progress until somebody ends them",
+            "{} prepared transactions are open; they are preserved, and hold back rewind and \
+             vacuum until they are committed or rolled back",
             facts.prepared
         ));
     }
     if !facts.unlogged.is_empty() {
         warnings.push(format!(
-            "unlogged tables are EMPTIED, as at every later start of a primary: {}",
+            "unlogged tables will be EMPTIED, now and at every later start of a primary: {}",
             facts.unlogged.join(", ")
         ));
     }
     if facts.major() < 15 {
-        warnings.push("on this major the restart resets the activity statistics".to_owned());
+        warnings.push("on this major version, the restart resets the cumulative statistics".to_owned());
     }
     if let Some(names) = value("synchronous_standby_names") {
         let settings = &config.settings;
-        let then = match settings.mode {
-            Mode::Async => "commits wait for nobody (settings.mode = \"async\")".to_owned(),
+        let consequence = match settings.mode {
+            Mode::Async => "commits will not wait for any standby (settings.mode = \"async\")".to_owned(),
             Mode::Sync | Mode::Strict => format!(
-                "settings.mode = \"{}\" says who confirms commits, as soon as standbys follow (k = {})",
+                "settings.mode = \"{}\" selects the synchronous standbys as soon as standbys \
+                 are streaming (k = {})",
                 settings.mode.word(),
                 settings.k
             ),
         };
         warnings.push(format!(
-            "synchronous_standby_names = '{names}' ends: {then}"
+            "synchronous_standby_names = '{names}' will be replaced: {consequence}"
         ));
     }
     for standby in &facts.standbys {
         warnings.push(format!(
-            "`{standby}` streams from it: on a member's host it is taken over, too, with its data \
-             (clusterd --take-over there first); elsewhere it is on its own"
+            "standby `{standby}` streams from this server: if it is on a member's host, run \
+             clusterd --take-over there first to keep its data; otherwise clusterd will not \
+             manage it"
         ));
     }
     for slot in facts.slots.iter().filter(|slot| !slot.is_logical) {
         warnings.push(format!(
-            "slot `{}` stays and keeps WAL: the members have their own, so drop it when nobody \
-             streams through it any more",
+            "slot `{}` is kept and retains WAL; members use their own slots, so drop it once \
+             it is unused",
             slot.name
         ));
     }
     for slot in facts.slots.iter().filter(|slot| slot.is_logical) {
         warnings.push(format!(
-            "logical slot `{}` stays on this member; it is not on the standbys, so a failover \
-             loses it",
+            "logical slot `{}` is kept on this member, but does not exist on the standbys \
+             and would be lost in a failover",
             slot.name
         ));
     }
     if !facts.tablespaces.is_empty() {
         warnings
-            .push("each tablespace needs the same path, empty, on every other member".to_owned());
+            .push("each tablespace needs an empty directory at the same path on every other member".to_owned());
     }
     if let Some(libraries) = value("shared_preload_libraries") {
         warnings.push(format!(
@@ -334,7 +342,8 @@ fn warn(situation: &Situation<'_>, warnings: &mut Vec<String>) {
     for name in [&postgres.replication.name, &postgres.rewind.name] {
         if facts.roles.iter().any(|role| role.name == *name) {
             warnings.push(format!(
-                "role `{name}` exists: it gets the password and attributes of this config file"
+                "role `{name}` already exists; it will get the password and attributes from \
+                 this config file"
             ));
         }
     }
@@ -344,8 +353,8 @@ fn warn(situation: &Situation<'_>, warnings: &mut Vec<String>) {
         .filter(|member| member.kind == cluster_core::model::MemberKind::Database);
     if databases.count() > 1 {
         warnings.push(
-            "the other members follow after the restart: until the first clone or standby of today \
-             is ready there is no standby"
+            "the other members attach after the restart; there is no standby until the first \
+             clone or existing standby is ready"
                 .to_owned(),
         );
     }

@@ -1,19 +1,19 @@
-//! What is imported and what is refused, from facts.
+//! Tests of the takeover assessment.
 
 use super::*;
 use crate::postgres::{OldRole, OldSlot, OldStandby};
 use cluster_core::model::{Lsn, TimelineId};
 
-/// A config file that loads without anything being installed but a user.
+/// A config that loads without PostgreSQL being installed.
 fn config(parameters: &str) -> Config {
-    let place = tempfile::tempdir().expect("a directory");
-    let bin = place.path().join("bin");
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let bin = directory.path().join("bin");
     std::fs::create_dir(&bin).expect("made");
     for program in crate::config::PROGRAMS {
         std::fs::write(bin.join(program), "").expect("written");
     }
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
-    let user = user.ok().flatten().expect("this user").name;
+    let user = user.ok().flatten().expect("the current user").name;
     let user = match user.as_str() {
         "root" => "nobody".to_owned(),
         _ => user,
@@ -42,7 +42,7 @@ peer = "127.0.0.1:8009"
 "#,
         bin.display()
     );
-    let file = place.path().join("clusterd.toml");
+    let file = directory.path().join("clusterd.toml");
     std::fs::write(&file, text).expect("written");
     use std::os::unix::fs::PermissionsExt as _;
     let private = std::fs::Permissions::from_mode(0o600);
@@ -129,9 +129,9 @@ fn parameters_are_imported_replaced_or_overruled() {
     assert_eq!(replaced, ["archive_mode", "port"]);
     assert_eq!(found.overruled.len(), 1);
     assert_eq!(found.imported.hba, facts.hba);
-    for word in ["port 5433", "`cdc`", "/etc/ssl/own.pem", "2 prepared"] {
-        let is_told = found.warnings.iter().any(|text| text.contains(word));
-        assert!(is_told, "{word}: {:?}", found.warnings);
+    for fragment in ["port 5433", "`cdc`", "/etc/ssl/own.pem", "2 prepared"] {
+        let is_reported = found.warnings.iter().any(|text| text.contains(fragment));
+        assert!(is_reported, "{fragment}: {:?}", found.warnings);
     }
 }
 
@@ -150,12 +150,12 @@ fn every_refusal_comes_with_its_cure_and_all_at_once() {
         ..good()
     };
     let starter = Starter {
-        what: "start.conf says `auto`".to_owned(),
+        what: "start.conf is set to `auto`".to_owned(),
         cure: "echo manual".to_owned(),
     };
     let found = judge(&config(""), &facts, &[starter]);
-    for word in [
-        "of major 15",
+    for fragment in [
+        "major version 15",
         "superuser",
         "minimal",
         "wal_log_hints",
@@ -164,14 +164,14 @@ fn every_refusal_comes_with_its_cure_and_all_at_once() {
         "include",
         "auto",
     ] {
-        let told = found.refused.iter().find(|it| it.what.contains(word));
-        let told = told.unwrap_or_else(|| panic!("{word}: {:?}", found.refused));
-        assert!(!told.cure.is_empty(), "{word} without a cure");
+        let reported = found.refused.iter().find(|blocker| blocker.what.contains(fragment));
+        let reported = reported.unwrap_or_else(|| panic!("{fragment}: {:?}", found.refused));
+        assert!(!reported.cure.is_empty(), "no fix for {fragment}");
     }
     assert!(found.imported.hba.is_empty());
 }
 
-/// A standby of it that can be taken over.
+/// A standby that can be taken over.
 fn good_standby() -> OldStandby {
     OldStandby {
         timeline: TimelineId(1),
@@ -211,8 +211,8 @@ fn what_a_standby_has_of_its_own_manager_is_replaced_not_refused() {
         ]
     );
     assert!(found.imported.parameters.contains_key("work_mem"));
-    let is_told = found.warnings.iter().any(|it| it.contains("apply_delay"));
-    assert!(is_told, "{:?}", found.warnings);
+    let is_reported = found.warnings.iter().any(|warning| warning.contains("apply_delay"));
+    assert!(is_reported, "{:?}", found.warnings);
 }
 
 #[test]
@@ -227,13 +227,13 @@ fn a_standby_that_cannot_be_proven_or_is_started_by_others_is_refused() {
         ..good()
     };
     let starter = Starter {
-        what: "start.conf says `auto`".to_owned(),
+        what: "start.conf is set to `auto`".to_owned(),
         cure: "echo manual".to_owned(),
     };
     let found = judge(&config(""), &facts, &[starter]);
-    for word in ["does not stream", "standby.signal", "auto"] {
-        let told = found.refused.iter().any(|it| it.what.contains(word));
-        assert!(told, "{word}: {:?}", found.refused);
+    for fragment in ["not streaming", "standby.signal", "auto"] {
+        let reported = found.refused.iter().any(|blocker| blocker.what.contains(fragment));
+        assert!(reported, "{fragment}: {:?}", found.refused);
     }
     assert_eq!(found.refused.len(), 3);
 }

@@ -1,15 +1,15 @@
-//! What would start the old server again behind our back: a systemd unit that is enabled or restarts
-//! it, Debian's `start.conf`. Reads files only.
+//! Finds what would restart the old server behind clusterd's back: a systemd unit that is enabled
+//! or has `Restart=`, or Debian's `start.conf`. Only reads files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Something that starts the old server by itself.
+/// A mechanism that starts the old server automatically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Starter {
-    /// What it is.
+    /// A description for the operator.
     pub what: String,
-    /// How it is kept from doing so.
+    /// How to disable it.
     pub cure: String,
 }
 
@@ -21,33 +21,34 @@ const UNIT_PLACES: [&str; 4] = [
     "lib/systemd/system",
 ];
 
-/// Every starter; `root` is `/` outside tests.
+/// Finds all such mechanisms. `root` is `/` except in tests.
 pub fn starters(root: &Path, unit: Option<&str>, config_file: &Path) -> Vec<Starter> {
     let mut found = Vec::new();
     if let Some(unit) = unit {
         if let Some(wanted_by) = enabled_in(root, unit) {
             found.push(Starter {
                 what: format!("systemd starts {unit} at boot ({})", wanted_by.display()),
-                cure: format!("systemctl disable {unit} (the server goes on)"),
+                cure: format!("systemctl disable {unit} (the server keeps running)"),
             });
         }
         if let Some(value) = restarts(root, unit) {
             found.push(Starter {
-                what: format!("{unit} has Restart={value}: systemd would start it again at once"),
+                what: format!("{unit} has Restart={value}: systemd would restart the server immediately"),
                 cure: format!(
-                    "systemctl edit {unit}, with Restart=no under [Service] (the server goes on)"
+                    "systemctl edit {unit}, and set Restart=no under [Service] (the server \
+                     keeps running)"
                 ),
             });
         }
     }
     if let Some(directory) = config_file.parent() {
         let file = directory.join("start.conf");
-        let word = fs::read_to_string(&file).unwrap_or_default();
-        let mut lines = word.lines().map(str::trim);
+        let content = fs::read_to_string(&file).unwrap_or_default();
+        let mut lines = content.lines().map(str::trim);
         if lines.any(|line| line == "auto") {
             found.push(Starter {
                 what: format!(
-                    "{} says `auto`: postgresql.service starts it at boot",
+                    "{} is set to `auto`: postgresql.service starts the server at boot",
                     file.display()
                 ),
                 cure: format!("echo manual > {}", file.display()),
@@ -71,7 +72,7 @@ fn enabled_in(root: &Path, unit: &str) -> Option<PathBuf> {
         .find(|link| link.symlink_metadata().is_ok())
 }
 
-/// `Restart=` of the unit and its drop-ins, when it covers a clean end.
+/// The effective `Restart=` of the unit and its drop-ins, if it applies to a clean exit.
 fn restarts(root: &Path, unit: &str) -> Option<String> {
     let template = unit
         .split_once('@')
@@ -80,12 +81,12 @@ fn restarts(root: &Path, unit: &str) -> Option<String> {
     let mut texts = Vec::new();
     let unit_file = names
         .iter()
-        .flat_map(|name| UNIT_PLACES.map(|place| root.join(place).join(name)))
+        .flat_map(|name| UNIT_PLACES.map(|directory| root.join(directory).join(name)))
         .find_map(|path| fs::read_to_string(path).ok());
     texts.extend(unit_file);
     for name in names.iter().rev() {
-        for place in UNIT_PLACES.iter().rev() {
-            texts.extend(drop_ins(&root.join(place).join(format!("{name}.d"))));
+        for directory in UNIT_PLACES.iter().rev() {
+            texts.extend(drop_ins(&root.join(directory).join(format!("{name}.d"))));
         }
     }
     texts
@@ -118,14 +119,14 @@ mod tests {
 
     fn write(root: &Path, path: &str, text: &str) {
         let path = root.join(path);
-        fs::create_dir_all(path.parent().expect("a parent")).expect("made");
+        fs::create_dir_all(path.parent().expect("parent directory")).expect("made");
         fs::write(path, text).expect("written");
     }
 
     #[test]
     fn an_enabled_unit_that_restarts_and_an_automatic_cluster_are_found() {
-        let place = tempfile::tempdir().expect("a directory");
-        let root = place.path();
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let root = directory.path();
         let unit = "postgresql@15-main.service";
         let config = root.join("etc/postgresql/15/main/postgresql.conf");
         assert_eq!(starters(root, Some(unit), &config), []);
@@ -145,10 +146,10 @@ mod tests {
             "# comment\nauto\n",
         );
         let found = starters(root, Some(unit), &config);
-        let cures: Vec<&str> = found.iter().map(|it| it.cure.as_str()).collect();
-        assert!(cures[0].starts_with("systemctl disable postgresql@15-main.service"));
-        assert!(cures[1].starts_with("systemctl edit"));
-        assert!(cures[2].starts_with("echo manual > "));
+        let fixes: Vec<&str> = found.iter().map(|autostart| autostart.cure.as_str()).collect();
+        assert!(fixes[0].starts_with("systemctl disable postgresql@15-main.service"));
+        assert!(fixes[1].starts_with("systemctl edit"));
+        assert!(fixes[2].starts_with("echo manual > "));
         write(
             root,
             "etc/systemd/system/postgresql@15-main.service.d/override.conf",
@@ -161,14 +162,14 @@ mod tests {
 
     #[test]
     fn a_unit_that_restarts_only_after_a_crash_is_no_obstacle() {
-        let place = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().expect("temporary directory");
         write(
-            place.path(),
+            directory.path(),
             "usr/lib/systemd/system/pg.service",
             "Restart=on-failure\n",
         );
         assert_eq!(
-            starters(place.path(), Some("pg.service"), Path::new("/x/y")),
+            starters(directory.path(), Some("pg.service"), Path::new("/x/y")),
             []
         );
     }

@@ -1,46 +1,47 @@
-//! How long the one restart will keep clients out, estimated before anything is done, and said what
-//! the estimate is made of. Not for deciding anything; the take-over measures the real gap itself.
+//! Estimates the downtime of a takeover for the report. No decision depends on it, and the takeover
+//! measures the actual downtime.
 
 use std::time::Duration;
 
 use crate::postgres::OldPace;
 
-/// Ending every session and process of a server that has nothing to write.
+/// The time to shut down a server that has nothing to write.
 ///
-/// Source: measured with PostgreSQL 15 on a busy machine of two cores: 60 to 120 ms.
+/// Measured with PostgreSQL 15 on a busy two-core machine: 60 to 120 ms.
 const STOP: Duration = Duration::from_millis(100);
-/// From the end of the old server to the open gate: start in recovery, vote, promotion, roles.
+/// The time from the old server's exit until clients are admitted: start in recovery, election,
+/// promotion and role setup.
 ///
-/// Source: measured on a machine of two cores, more and less busy: 0.3 to 3.1 s. It does not grow with
-/// the database.
+/// Measured on a two-core machine under varying load: 0.3 to 3.1 s, independent of the database
+/// size.
 const START: (Duration, Duration) = (Duration::from_millis(300), Duration::from_millis(4000));
-/// The checkpoint at the stop writes what changed since the one just before it; that takes the
-/// group's answer and a look at everything. Judgement.
+/// The estimated time between the last explicit checkpoint and the shutdown checkpoint, which must
+/// write the changes made meanwhile.
 const BETWEEN: Duration = Duration::from_millis(500);
-/// Slow disks write at least this much a second. Unit: bytes; judgement, below any disk of today.
+/// A pessimistic disk write rate, in bytes per second.
 const SLOW_DISK: u64 = 20 << 20;
-/// More WAL than this since the last checkpoint makes the checkpoint before the stop a long one.
+/// With more WAL than this since the last checkpoint, the checkpoint before the shutdown is slow.
 const MUCH: u64 = 256 << 20;
 
-/// The gap, from the least to the most that is likely.
+/// The likely range of the downtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Estimate {
-    /// The checkpoint at the stop.
+    /// The duration of the shutdown checkpoint.
     pub last_checkpoint: Duration,
-    /// All of it, at least.
+    /// The minimum total downtime.
     pub least: Duration,
-    /// All of it, at most, unless the machine is overloaded.
+    /// The maximum total downtime, unless the machine is overloaded.
     pub most: Duration,
 }
 
-/// The estimate from what the server did so far.
-pub fn estimate(pace: &OldPace) -> Estimate {
-    let bytes = pace
+/// Estimates the downtime from the server's recent activity.
+pub fn estimate(activity: &OldPace) -> Estimate {
+    let bytes = activity
         .wal_bytes_per_second
         .saturating_mul(milliseconds(BETWEEN))
         / 1000;
     let write = Duration::from_millis(bytes.saturating_mul(1000) / SLOW_DISK);
-    let last_checkpoint = pace.mean_sync + write;
+    let last_checkpoint = activity.mean_sync + write;
     Estimate {
         last_checkpoint,
         least: STOP + START.0,
@@ -48,38 +49,39 @@ pub fn estimate(pace: &OldPace) -> Estimate {
     }
 }
 
-/// The estimate in words.
-pub fn words(pace: &OldPace, since_checkpoint_bytes: u64) -> Vec<String> {
+/// The estimate as lines for the report.
+pub fn words(activity: &OldPace, since_checkpoint_bytes: u64) -> Vec<String> {
     let Estimate {
         last_checkpoint,
         least,
         most,
-    } = estimate(pace);
+    } = estimate(activity);
     let mut lines = vec![
         format!(
-            "about {:.1} to {:.1} s without writes; measured and shown when it is done",
+            "about {:.1} to {:.1} s without writes; the actual downtime is reported afterwards",
             least.as_secs_f64(),
             most.as_secs_f64()
         ),
         format!(
-            "made of: the end of {} sessions and the stop, {} ms; its last checkpoint, up to {} ms \
-             (it syncs files for {} ms on average, and WAL is written at {} kB/s now); start, vote \
-             and promotion, {:.1} to {:.1} s as measured with other servers, whatever the size",
-            pace.sessions,
+            "breakdown: ending {} sessions and shutting down, {} ms; shutdown checkpoint, up \
+             to {} ms (mean sync time {} ms, current WAL rate {} kB/s); startup, election \
+             and promotion, {:.1} to {:.1} s (measured on other servers, independent of size)",
+            activity.sessions,
             milliseconds(STOP),
             milliseconds(last_checkpoint),
-            milliseconds(pace.mean_sync),
-            pace.wal_bytes_per_second >> 10,
+            milliseconds(activity.mean_sync),
+            activity.wal_bytes_per_second >> 10,
             START.0.as_secs_f64(),
             START.1.as_secs_f64(),
         ),
-        "the take-over itself makes two CHECKPOINTs right before the stop, while clients go on"
+        "the takeover runs two CHECKPOINTs just before the shutdown, while clients are still \
+         served"
             .to_owned(),
     ];
     if since_checkpoint_bytes > MUCH {
         lines.push(format!(
-            "{} MB of WAL were written since the last checkpoint: a CHECKPOINT by hand at a quiet \
-             time shortly before spares clients a slow moment then",
+            "{} MB of WAL were written since the last checkpoint; run a manual CHECKPOINT at \
+             a quiet time shortly beforehand to avoid a slowdown",
             since_checkpoint_bytes >> 20
         ));
     }
@@ -114,7 +116,7 @@ mod tests {
     fn a_checkpoint_by_hand_is_advised_after_much_wal_only() {
         let advised = |bytes| {
             let lines = words(&pace(0, 10), bytes);
-            lines.iter().any(|line| line.contains("by hand"))
+            lines.iter().any(|line| line.contains("manual CHECKPOINT"))
         };
         assert!(advised(300 << 20) && !advised(10 << 20));
     }

@@ -1,7 +1,8 @@
-//! Replaces the old server process with one under the guard, or restarts the old server.
+//! Replaces the old server process with one under the guard, or restarts the old server if that
+//! fails.
 //!
-//! The new server starts in recovery, with no upstream and no clients, before the member records the
-//! data as its own. Until then it has written no WAL, so going back is always safe.
+//! The new server starts in recovery, with no upstream and no clients, before the member records
+//! the data as its own. Until then it has written no WAL, so a rollback is always safe.
 
 use std::time::Duration;
 
@@ -30,37 +31,37 @@ pub struct RolledBack;
 
 /// Returns how long the old server took to stop.
 pub(super) async fn replace_server(
-    looked: &Looked,
-    place: &Place<'_>,
+    inspection: &Looked,
+    context: &Place<'_>,
     start_guard: StartGuard,
 ) -> anyhow::Result<Duration> {
     let began = Instant::now();
-    if let Err(error) = looked.old.stop(STOP_LIMIT).await {
-        place.postgres.drop_kept_import()?;
+    if let Err(error) = inspection.old.stop(STOP_LIMIT).await {
+        context.postgres.drop_kept_import()?;
         return Err(error).context("the old server did not stop; its directory is unchanged");
     }
     let stop = began.elapsed();
-    let Err(error) = start(looked, place, start_guard).await else {
+    let Err(error) = start(inspection, context, start_guard).await else {
         return Ok(stop);
     };
-    Err(match roll_back(looked, place).await {
+    Err(match roll_back(inspection, context).await {
         Ok(()) => error.context(RolledBack),
-        Err(second) => error.context(format!(
-            "the takeover failed, and the old server could not be restarted ({second:#}); follow {}",
-            place.config.state_dir.join(KEPT).join("way-back.txt").display()
+        Err(rollback_error) => error.context(format!(
+            "the takeover failed, and the old server could not be restarted ({rollback_error:#}); follow {}",
+            context.config.state_dir.join(KEPT).join("way-back.txt").display()
         )),
     })
 }
 
-async fn start(looked: &Looked, place: &Place<'_>, start_guard: StartGuard) -> anyhow::Result<()> {
+async fn start(inspection: &Looked, context: &Place<'_>, start_guard: StartGuard) -> anyhow::Result<()> {
     let Place {
         config,
         postgres,
         store,
         ..
-    } = *place;
+    } = *context;
     let found = postgres.control_data().await?.state;
-    let clean = if looked.is_standby() {
+    let clean = if inspection.is_standby() {
         "shut down in recovery"
     } else {
         "shut down"
@@ -78,16 +79,16 @@ async fn start(looked: &Looked, place: &Place<'_>, start_guard: StartGuard) -> a
     }
 }
 
-async fn roll_back(looked: &Looked, place: &Place<'_>) -> anyhow::Result<()> {
-    let kept = place.config.state_dir.join(KEPT);
-    place
+async fn roll_back(inspection: &Looked, context: &Place<'_>) -> anyhow::Result<()> {
+    let backup_dir = context.config.state_dir.join(KEPT);
+    context
         .postgres
-        .undo_takeover(&kept, looked.is_standby())
+        .undo_takeover(&backup_dir, inspection.is_standby())
         .await?;
-    let log = kept.join("restarted.log");
-    let restarted = looked.old.restart(
-        &place.postgres.options().os_user,
-        &looked.facts.config_file,
+    let log = backup_dir.join("restarted.log");
+    let restarted = inspection.old.restart(
+        &context.postgres.options().os_user,
+        &inspection.facts.config_file,
         &log,
         STOP_LIMIT,
     );

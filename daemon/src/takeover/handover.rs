@@ -1,9 +1,9 @@
-//! The hand-over itself: wait until the group has chosen this member, stop the old server, let the
-//! loops begin, measure the gap.
+//! Performs the takeover of a primary: waits until the cluster selects this member, stops the old
+//! server, and measures the downtime.
 //!
-//! The member loop and the chores are held back until the old server is gone: they look at the guard
-//! and write to the data directory, and neither may happen before. Meanwhile one report of ours says
-//! that this member brings data, so that the group's decision is made before the gap begins.
+//! The member loop and the background tasks are held back until the old server has exited, because
+//! they use the guard and write to the data directory. Meanwhile a single report announces that
+//! this member has data, so that the cluster decides before the downtime begins.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,57 +25,59 @@ use super::first_start::{StartGuard, replace_server};
 use super::way_back::KEPT;
 use super::{Looked, preflight, standby};
 
-/// The checkpoint before the stop; a large server on slow disks takes its time, and clients go on.
+/// The timeout of the checkpoint before the shutdown. It can be slow on a large server, but clients
+/// are still served.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
-/// The stop: it has little to write after a checkpoint, but waits for streaming standbys.
+/// The timeout of the shutdown, which has little to write after a checkpoint but waits for
+/// streaming standbys.
 pub(super) const STOP_LIMIT: Duration = Duration::from_secs(600);
-/// After the checkpoint, the leader must be heard again within this.
+/// The Raft leader must respond within this time after the checkpoint.
 const HEARD_LIMIT: Duration = Duration::from_secs(10);
-/// A server that serves nobody after this long is told to the operator.
+/// A warning is logged if the server is not serving after this time.
 pub(super) const OPEN_LIMIT: Duration = Duration::from_secs(120);
 
-/// What the runtime holds back, and what it lends meanwhile.
+/// The channels through which a takeover holds back the runtime and stands in for the member loop.
 pub struct Hold {
-    /// Lets the member loop and the chores begin.
+    /// Starts the member loop and the background tasks.
     pub release: watch::Sender<bool>,
     /// This member's report.
     pub report: watch::Sender<Option<MemberReport>>,
-    /// PostgreSQL, as the member loop sees it later.
+    /// PostgreSQL's status, once the member loop runs.
     pub seen: watch::Receiver<PostgresStatus>,
-    /// Changes with every answer of the leader.
+    /// Changes with every response from the Raft leader.
     pub heard: watch::Receiver<Option<Arc<MergedView>>>,
 }
 
-/// A take-over that was confirmed.
+/// A takeover that the operator has confirmed.
 pub struct TakeOver {
     looked: Looked,
     start_guard: StartGuard,
 }
 
-/// The member whose server is handed over.
+/// The parts of the member that a takeover uses.
 pub struct Place<'a> {
-    /// Its config.
+    /// The member's config.
     pub config: &'a Config,
-    /// The truth.
+    /// The replicated cluster state.
     pub store: &'a ClusterStore,
-    /// Its PostgreSQL, before the guard.
+    /// The member's PostgreSQL handle. The guard is not running yet.
     pub postgres: &'a Postgres,
-    /// What is held back.
+    /// The channels to the held-back runtime.
     pub hold: &'a Hold,
-    /// Its record.
+    /// The member's durable record.
     pub durable: &'a DurableRecord,
 }
 
 /// What now runs under the guard.
 #[derive(Clone, Copy, Debug)]
 pub enum HandedOver {
-    /// The old primary.
+    /// The old primary, with the timings so far.
     Primary(Gap),
     /// An old standby.
     Standby,
 }
 
-/// The gap so far.
+/// The timings of the downtime so far.
 #[derive(Clone, Copy, Debug)]
 pub struct Gap {
     began: Instant,
@@ -84,14 +86,14 @@ pub struct Gap {
 }
 
 impl TakeOver {
-    pub(super) fn new(looked: Looked, start_guard: StartGuard) -> TakeOver {
+    pub(super) fn new(inspection: Looked, start_guard: StartGuard) -> TakeOver {
         TakeOver {
-            looked,
+            looked: inspection,
             start_guard,
         }
     }
 
-    /// What this member says of its data directory while the group forms.
+    /// How this member describes its data directory while the Raft group forms.
     pub fn data_dir(&self) -> DataDir {
         let system_identifier = self.looked.facts.system_identifier;
         match self.looked.is_standby() {
@@ -100,22 +102,22 @@ impl TakeOver {
         }
     }
 
-    /// Waits for the group, then stops the old server; of a standby, when its primary is taken over.
-    /// `first` is this member's report so far.
+    /// Waits for the cluster, then replaces the old server. A standby waits until its primary has
+    /// been taken over. `initial_report` is this member's report so far.
     ///
     /// # Errors
-    /// Why it was not done; the old directory is as it was.
+    /// The takeover was refused or failed; the old data directory is unchanged.
     pub async fn hand_over(
         &self,
-        place: &Place<'_>,
-        first: MemberReport,
+        context: &Place<'_>,
+        initial_report: MemberReport,
     ) -> anyhow::Result<HandedOver> {
-        let first = MemberReport {
-            node: NodeId(place.store.identity().node_id),
-            ..first
+        let initial_report = MemberReport {
+            node: NodeId(context.store.identity().node_id),
+            ..initial_report
         };
         if self.looked.is_standby() {
-            standby::hand_over(&self.looked, place, first, self.start_guard).await?;
+            standby::hand_over(&self.looked, context, initial_report, self.start_guard).await?;
             return Ok(HandedOver::Standby);
         }
         let Place {
@@ -123,88 +125,89 @@ impl TakeOver {
             store,
             hold,
             ..
-        } = *place;
-        self.wait_until_chosen(config, store, hold, first).await?;
-        let gap = self.stop_old(place).await?;
-        adopt(place).await?;
-        Ok(HandedOver::Primary(gap))
+        } = *context;
+        self.wait_until_chosen(config, store, hold, initial_report).await?;
+        let downtime = self.stop_old(context).await?;
+        adopt(context).await?;
+        Ok(HandedOver::Primary(downtime))
     }
 
-    /// Waits until the replicated truth says that this member brings the first data: the group has
-    /// formed, a leader is ready, and a quorum has just written something because of us.
+    /// Waits until the cluster state names this member as the bootstrap source. That also proves
+    /// that the Raft group has formed, has a ready leader, and can commit.
     async fn wait_until_chosen(
         &self,
         config: &Config,
         store: &ClusterStore,
         hold: &Hold,
-        first: MemberReport,
+        initial_report: MemberReport,
     ) -> anyhow::Result<()> {
         hold.report.send_replace(Some(MemberReport {
             system_identifier: Some(self.looked.facts.system_identifier),
             postgres: PostgresStatus::Unknown {
-                why: "the server to be taken over still serves".to_owned(),
+                why: "the server to be taken over is still running".to_owned(),
             },
-            verdict: "waits to be taken over".to_owned(),
-            ..first
+            verdict: "waiting to be taken over".to_owned(),
+            ..initial_report
         }));
         let mut applied = store.watch();
         let chosen = applied
             .wait_for(|applied| applied.state.initializer.is_some())
             .await
-            .context("Raft has ended")?
+            .context("Raft has shut down")?
             .state
             .initializer
             .clone();
         if let Some(other) = chosen.filter(|chosen| *chosen != config.name) {
             bail!(
-                "the cluster's first data comes from {other}: nothing is taken over here, and the \
-                 old server was not touched"
+                "cannot take over: the cluster is being bootstrapped from {other}; the old \
+                 server was not changed"
             );
         }
         tracing::info!(
             reason = "take-over",
-            "the group waits for the server to be taken over"
+            "the cluster has selected this member's server for the takeover"
         );
         Ok(())
     }
 
-    /// Stops the old server. Until its process gets the signal, nothing in its directory changes.
-    async fn stop_old(&self, place: &Place<'_>) -> anyhow::Result<Gap> {
+    /// Stops the old server and starts the new one. The data directory is not modified before the
+    /// stop signal.
+    async fn stop_old(&self, context: &Place<'_>) -> anyhow::Result<Gap> {
         let Place {
             config,
             store,
             postgres,
             hold,
             ..
-        } = *place;
-        // Forming may have taken days, and somebody may have changed something.
-        let now = preflight::inspect(config, &store.state().state.settings).await?;
-        now.refuse()?;
+        } = *context;
+        // Forming the cluster may have taken days, so inspect the server again.
+        let inspection = preflight::inspect(config, &store.state().state.settings).await?;
+        inspection.refuse()?;
         anyhow::ensure!(
-            !now.is_standby(),
-            "it is a standby now; nothing was changed"
+            !inspection.is_standby(),
+            "cannot take over: the old server has become a standby; nothing was changed"
         );
         let superuser = &postgres.options().superuser;
-        let old = &now.old;
+        let old = &inspection.old;
         let checkpoint = old.checkpoint(superuser, CHECKPOINT_LIMIT).await?;
         old.checkpoint(superuser, CHECKPOINT_LIMIT).await?;
-        let mut heard = hold.heard.clone();
-        heard.mark_unchanged();
-        match timeout(HEARD_LIMIT, heard.changed()).await {
+        let mut leader_view = hold.heard.clone();
+        leader_view.mark_unchanged();
+        match timeout(HEARD_LIMIT, leader_view.changed()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => {
-                bail!("the group's leader is not heard any more; nothing was changed")
+                bail!("cannot take over: the Raft leader is unreachable; nothing was changed")
             }
         }
-        keep(config, postgres, &now)?;
+        keep(config, postgres, &inspection)?;
         tracing::info!(
             reason = "take-over",
             pid = old.pid,
             ?checkpoint,
-            "stops the old server"
+            "stopping the old server"
         );
         let began = Instant::now();
-        let stop = replace_server(&now, place, self.start_guard).await?;
+        let stop = replace_server(&inspection, context, self.start_guard).await?;
         Ok(Gap {
             began,
             checkpoint,
@@ -212,79 +215,80 @@ impl TakeOver {
         })
     }
 
-    /// Waits until the member does what it was taken over for, and tells so.
-    pub async fn tell(self, handed_over: HandedOver, seen: watch::Receiver<PostgresStatus>) {
+    /// Waits until the member is serving in its role, and logs the result.
+    pub async fn tell(self, handed_over: HandedOver, status_updates: watch::Receiver<PostgresStatus>) {
         match handed_over {
-            HandedOver::Primary(gap) => self.tell_gap(gap, seen).await,
-            HandedOver::Standby => standby::tell_streaming(&self.looked, seen).await,
+            HandedOver::Primary(downtime) => self.tell_gap(downtime, status_updates).await,
+            HandedOver::Standby => standby::tell_streaming(&self.looked, status_updates).await,
         }
     }
 
-    /// Waits until clients are let in, and tells how long they were kept out.
-    async fn tell_gap(self, gap: Gap, mut seen: watch::Receiver<PostgresStatus>) {
+    /// Waits until clients are admitted, and logs the downtime.
+    async fn tell_gap(self, downtime: Gap, mut status_updates: watch::Receiver<PostgresStatus>) {
         let is_open = |status: &PostgresStatus| matches!(status, PostgresStatus::Primary(primary) if primary.is_open);
-        let way_back = self.looked.way_back.join("\n  ");
-        match timeout(OPEN_LIMIT, seen.wait_for(is_open)).await {
+        let rollback_steps = self.looked.way_back.join("\n  ");
+        match timeout(OPEN_LIMIT, status_updates.wait_for(is_open)).await {
             Ok(Ok(_)) => {
-                let whole = gap.began.elapsed();
+                let total = downtime.began.elapsed();
                 tracing::info!(
                     reason = "taken-over",
-                    gap_ms = milliseconds(whole),
-                    stop_ms = milliseconds(gap.stop),
-                    checkpoint_ms = milliseconds(gap.checkpoint),
-                    "taken over with one restart; clients were kept out for {:.3} s",
-                    whole.as_secs_f64()
+                    gap_ms = milliseconds(total),
+                    stop_ms = milliseconds(downtime.stop),
+                    checkpoint_ms = milliseconds(downtime.checkpoint),
+                    "takeover completed with one restart; downtime was {:.3} s",
+                    total.as_secs_f64()
                 );
-                println!("\nThe way back\n  {way_back}");
+                println!("\nRollback steps\n  {rollback_steps}");
             }
             Ok(Err(_)) | Err(_) => tracing::warn!(
                 reason = "take-over",
-                "clients are not let in yet, {OPEN_LIMIT:?} after the stop (see `clusterctl status`)"
+                "the server does not accept clients {OPEN_LIMIT:?} after the old server \
+                 stopped (see `clusterctl status`)"
             ),
         }
     }
 
-    /// Told when the operator ends the daemon before the old server was handed over.
+    /// Logs the old server's state when the daemon is stopped before the takeover completes.
     pub fn tell_interrupted(&self) {
         let state = if self.looked.old.is_alive() {
-            "the old server runs as before; nothing was changed"
+            "the old server is still running; nothing was changed"
         } else {
             "the old server is stopped; follow taken-over/way-back.txt in the state directory"
         };
-        tracing::warn!(reason = "take-over", "interrupted: {state}");
+        tracing::warn!(reason = "take-over", "takeover interrupted: {state}");
     }
 }
 
 /// Records the data of the running server as this member's.
-async fn adopt(place: &Place<'_>) -> anyhow::Result<()> {
-    if place.postgres.restored_note()?.is_some() {
+async fn adopt(context: &Place<'_>) -> anyhow::Result<()> {
+    if context.postgres.restored_note()?.is_some() {
         // The member loop reports the origin of restored data when it adopts a stopped server.
-        return Ok(place.postgres.stop(StopMode::Fast, STOP_LIMIT).await?);
+        return Ok(context.postgres.stop(StopMode::Fast, STOP_LIMIT).await?);
     }
     let incarnation = Incarnation(rand::random());
-    place
+    context
         .durable
-        .change(move |kept| kept.incarnation = Some(incarnation))
+        .change(move |record| record.incarnation = Some(incarnation))
         .await
-        .context("record the data directory as this member's")?;
+        .context("could not record the data directory as this member's")?;
     Ok(())
 }
 
-/// What the way back and the first start need, outside the data directory.
-pub(super) fn keep(config: &Config, postgres: &Postgres, looked: &Looked) -> anyhow::Result<()> {
-    let kept = config.state_dir.join(KEPT);
-    std::fs::create_dir_all(&kept).with_context(|| format!("create {}", kept.display()))?;
+/// Saves what a rollback and the first start need, outside the data directory.
+pub(super) fn keep(config: &Config, postgres: &Postgres, inspection: &Looked) -> anyhow::Result<()> {
+    let backup_dir = config.state_dir.join(KEPT);
+    std::fs::create_dir_all(&backup_dir).with_context(|| format!("could not create {}", backup_dir.display()))?;
     let copy = |name: &str| {
         let from = postgres.options().data_dir.join(name);
-        copy_if_there(&from, &kept.join(name)).with_context(|| format!("copy {}", from.display()))
+        copy_if_there(&from, &backup_dir.join(name)).with_context(|| format!("could not copy {}", from.display()))
     };
     copy("postgresql.auto.conf")?;
     copy("postmaster.opts")?;
-    let text = looked.way_back.join("\n") + "\n";
-    std::fs::write(kept.join("way-back.txt"), text).context("write the way back")?;
-    std::fs::write(kept.join("report.txt"), looked.report(config)).context("write the report")?;
+    let text = inspection.way_back.join("\n") + "\n";
+    std::fs::write(backup_dir.join("way-back.txt"), text).context("could not write way-back.txt")?;
+    std::fs::write(backup_dir.join("report.txt"), inspection.report(config)).context("could not write report.txt")?;
     postgres
-        .keep_import(&looked.findings.imported)
+        .keep_import(&inspection.findings.imported)
         .map_err(|error| anyhow::anyhow!("{}", telemetry::chain(&error)))
 }
 

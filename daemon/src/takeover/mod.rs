@@ -1,22 +1,10 @@
-//! Take-over of a PostgreSQL that runs already: looked at, reported, and with one restart made the
-//! cluster's first primary.
+//! Takeover of a running PostgreSQL server: inspects it, prints a report, and makes it the
+//! cluster's first primary with one restart.
 //!
-//! The group forms while the old server serves; only then is it stopped. Until that moment nothing
-//! in its directory changes, and no guard exists, because a guard kills whatever runs in its
-//! directory that it did not start. For the same reason an ordinary start is refused where a
-//! stranger's server runs ([`refuse_stranger`]).
-//!
-//! | file | what it holds |
-//! |---|---|
-//! | `checks` | what is imported, replaced, refused; pure |
-//! | `distribution` | what would start the old server again |
-//! | `estimate` | how long the restart will take, and what that is made of |
-//! | `preflight` | whether PostgreSQL accepts the new configuration |
-//! | `first_start` | the restart, and the rollback if it fails |
-//! | `report`, `way_back` | the words |
-//! | `sample` | a config file for it |
-//! | `handover` | of a primary: waiting for the group, the stop, the measured gap |
-//! | `standby` | of a standby: what is special, waiting for its primary, the stop |
+//! The Raft group forms while the old server is still serving. Until the server is stopped, its
+//! data directory is not modified and no guard runs, because the guard kills any server in the
+//! directory that it did not start. For the same reason, a normal start is refused while an
+//! unmanaged server is running ([`ensure_no_unmanaged_server`]).
 
 mod checks;
 mod distribution;
@@ -45,16 +33,16 @@ pub use handover::{Hold, Place, TakeOver};
 pub use preflight::config_problems;
 pub use sample::sample;
 
-/// How this daemon begins.
+/// How the daemon starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// The data directory is ours, empty, or holds a stopped server.
+    /// The data directory belongs to this member, is empty, or holds a stopped server.
     Ordinary,
-    /// A server of somebody else's runs in it and is to be taken over.
+    /// An unmanaged server is running in it and will be taken over.
     TakeOver,
 }
 
-/// What is found in the data directory of a member that has never had one.
+/// The result of inspecting the unmanaged server.
 struct Looked {
     old: OldServer,
     facts: OldFacts,
@@ -62,29 +50,29 @@ struct Looked {
     way_back: Vec<String>,
 }
 
-/// Fails where a server runs that was never this member's. Changes nothing.
+/// Checks that no unmanaged server is running in the data directory. Changes nothing.
 ///
 /// # Errors
-/// It does; or that could not be found out.
+/// One is running, or the check failed.
 pub fn refuse_stranger(config: &Config) -> anyhow::Result<()> {
     let Some(old) = stranger(config)? else {
         return Ok(());
     };
-    let place = data_dir(config)?;
+    let path = data_dir(config)?;
     bail!(
-        "a PostgreSQL that was never this cluster's runs in {} (process {}, port {}); it is left \
-         alone and nothing was changed. To see what taking it over would do: clusterd --config FILE \
-         --take-over --dry-run. Or stop it, or name another postgres.data_dir",
-        place.display(),
+        "a PostgreSQL server that does not belong to this cluster is running in {} (PID {}, \
+         port {}); nothing was changed. To preview a takeover, run clusterd --config FILE \
+         --take-over --dry-run. Otherwise stop the server or set another postgres.data_dir",
+        path.display(),
         old.pid,
         old.port,
     )
 }
 
-/// The mode for `--take-over`: once the directory is ours there is nothing left to take over.
+/// The mode for `--take-over`. The flag has no effect once the directory belongs to this member.
 ///
 /// # Errors
-/// No server runs in the data directory: its settings could not be read.
+/// No server is running in the data directory, so its settings cannot be read.
 pub fn mode(config: &Config) -> anyhow::Result<Mode> {
     if is_ours(&config.state_dir)? {
         return Ok(Mode::Ordinary);
@@ -94,74 +82,77 @@ pub fn mode(config: &Config) -> anyhow::Result<Mode> {
 
 /// The server that runs in the data directory.
 fn find(config: &Config) -> anyhow::Result<OldServer> {
-    let place = data_dir(config)?;
-    OldServer::find(place)?.with_context(|| {
+    let path = data_dir(config)?;
+    OldServer::find(path)?.with_context(|| {
         format!(
-            "no PostgreSQL runs in {}: start it, so that its parameters, users and slots can be \
-             read, and a standby streams (an empty data directory needs no --take-over)",
-            place.display()
+            "no PostgreSQL server is running in {}; start it so that its parameters, roles \
+             and slots can be read (a standby must be streaming; an empty data directory \
+             needs no --take-over)",
+            path.display()
         )
     })
 }
 
-/// Looks, and prints what a take-over would do; whether it would be done. Changes nothing.
+/// Prints what a takeover would do, and returns whether it is possible. Changes nothing.
 ///
 /// # Errors
-/// The old server could not be looked at.
+/// The old server could not be inspected.
 pub async fn dry_run(config: &Config) -> anyhow::Result<bool> {
-    let looked = preflight::inspect(config, &config.settings).await?;
-    print!("{}", looked.report(config));
-    let is_possible = looked.findings.refused.is_empty();
+    let inspection = preflight::inspect(config, &config.settings).await?;
+    print!("{}", inspection.report(config));
+    let is_possible = inspection.findings.refused.is_empty();
     println!(
         "\n{}",
-        if is_possible && looked.is_standby() {
-            "It can be taken over, before its primary is: run the same command here without \
-             --dry-run, and on the primary's host last of all."
+        if is_possible && inspection.is_standby() {
+            "This standby can be taken over. Run the same command here without --dry-run, \
+             and run it on the primary's host last."
         } else if is_possible {
-            "It can be taken over: start clusterd on every other member first (with --take-over \
-             where a standby of it is), then run the same command here without --dry-run."
+            "This server can be taken over. First start clusterd on every other member (with \
+             --take-over where a standby is running), then run the same command here without \
+             --dry-run."
         } else {
-            "It is not taken over as it is. Nothing was changed."
+            "This server cannot be taken over until the problems above are fixed. Nothing \
+             was changed."
         }
     );
     Ok(is_possible)
 }
 
-/// Looks, prints, asks unless `is_confirmed`; from here on the daemon may go ahead.
+/// Inspects the server, prints the report, and asks for confirmation unless `is_confirmed`.
 ///
 /// # Errors
-/// It is refused, or nobody said yes.
+/// A problem blocks the takeover, or the operator did not confirm.
 pub async fn prepare(
     config: &Config,
     is_confirmed: bool,
     start_guard: StartGuard,
 ) -> anyhow::Result<TakeOver> {
-    let looked = preflight::inspect(config, &config.settings).await?;
-    print!("{}", looked.report(config));
+    let inspection = preflight::inspect(config, &config.settings).await?;
+    print!("{}", inspection.report(config));
     let _ = std::io::stdout().flush();
-    looked.refuse()?;
+    inspection.refuse()?;
     if !is_confirmed {
-        confirm(if looked.is_standby() {
-            "Take this standby over, once its primary is?"
+        confirm(if inspection.is_standby() {
+            "Take over this standby after its primary has been taken over?"
         } else {
-            "Take it over, with one restart?"
+            "Take over this server, with one restart?"
         })?;
     }
-    Ok(TakeOver::new(looked, start_guard))
+    Ok(TakeOver::new(inspection, start_guard))
 }
 
-/// Asks on the terminal.
+/// Asks for confirmation on the terminal.
 ///
 /// # Errors
-/// There is none, or the answer is not yes.
+/// There is no terminal, or the answer is not yes.
 pub fn confirm(question: &str) -> anyhow::Result<()> {
     let (stdin, mut stderr) = (std::io::stdin(), std::io::stderr());
     if !stdin.is_terminal() {
-        bail!("there is no terminal to ask on: repeat it with --yes");
+        bail!("cannot ask for confirmation without a terminal; repeat the command with --yes");
     }
-    write!(stderr, "\n{question} [y/N] ").context("ask")?;
+    write!(stderr, "\n{question} [y/N] ").context("could not write the prompt")?;
     let mut answer = String::new();
-    stdin.lock().read_line(&mut answer).context("ask")?;
+    stdin.lock().read_line(&mut answer).context("could not read the answer")?;
     if !["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
         bail!("not confirmed; nothing was changed");
     }
@@ -187,33 +178,33 @@ impl Looked {
         Looked::refuse_any(self.findings.refused.iter())
     }
 
-    fn refuse_any<'a>(refused: impl Iterator<Item = &'a Refusal>) -> anyhow::Result<()> {
-        let refused: Vec<String> = refused
-            .map(|refusal| format!("{} (cure: {})", refusal.what, refusal.cure))
+    fn refuse_any<'a>(blockers: impl Iterator<Item = &'a Refusal>) -> anyhow::Result<()> {
+        let blockers: Vec<String> = blockers
+            .map(|blocker| format!("{} (fix: {})", blocker.what, blocker.cure))
             .collect();
-        if refused.is_empty() {
+        if blockers.is_empty() {
             return Ok(());
         }
-        bail!("it is not taken over: {}", refused.join("; "))
+        bail!("cannot take over the server: {}", blockers.join("; "))
     }
 }
 
-/// Reads everything and judges it.
+/// Reads the server's facts and assesses them.
 async fn look(config: &Config) -> anyhow::Result<Looked> {
     let own = own_postgres(config)?;
     if is_ours(&config.state_dir)? {
-        bail!("this member's data directory belongs to the cluster already: nothing to take over");
+        bail!("nothing to take over: this member's data directory already belongs to the cluster");
     }
     let old = find(config)?;
-    let programs = postgres::programs_major(&own.bin_dir, &own.os_user).await?;
+    let major = postgres::programs_major(&own.bin_dir, &own.os_user).await?;
     let (facts, unreadable) = match old.facts(&own.superuser).await {
         Ok(facts) => (facts, None),
         Err(error) => (OldFacts::default(), Some(cannot_read(own, &old, &error))),
     };
-    let starters = distribution::starters(Path::new("/"), old.unit.as_deref(), &facts.config_file);
+    let autostarts = distribution::starters(Path::new("/"), old.unit.as_deref(), &facts.config_file);
     let findings = match unreadable {
-        Some(refusal) => Findings {
-            refused: vec![refusal],
+        Some(blocker) => Findings {
+            refused: vec![blocker],
             ..Findings::default()
         },
         None => checks::assess(&Situation {
@@ -221,8 +212,8 @@ async fn look(config: &Config) -> anyhow::Result<Looked> {
             postgres: own,
             facts: &facts,
             port: old.port,
-            programs: programs.0,
-            starters: &starters,
+            programs: major.0,
+            starters: &autostarts,
         }),
     };
     let way_back = match facts.standby {
@@ -241,18 +232,18 @@ fn cannot_read(own: &PostgresConfig, old: &OldServer, error: &postgres::Error) -
     let socket = old
         .socket_dir
         .as_ref()
-        .map_or("TCP".to_owned(), |place| place.display().to_string());
+        .map_or("TCP".to_owned(), |path| path.display().to_string());
     Refusal {
         what: format!(
-            "user {} cannot look at it as `{}` over {socket}, port {}: {}",
+            "user {} could not inspect the server as role `{}` over {socket}, port {}: {}",
             own.os_user,
             own.superuser,
             old.port,
             telemetry::chain(error)
         ),
         cure: format!(
-            "let `local all {} peer` be the first line of its pg_hba.conf and reload it, or name its \
-             superuser in postgres.superuser",
+            "add `local all {} peer` as the first line of its pg_hba.conf and reload, or set \
+             postgres.superuser to its superuser",
             own.superuser
         ),
     }
@@ -268,10 +259,10 @@ fn stranger(config: &Config) -> anyhow::Result<Option<OldServer>> {
     Ok((!is_ours(&config.state_dir)?).then_some(old))
 }
 
-/// Whether this member has ever had a data directory of the cluster's.
+/// Whether this member has ever had a data directory of the cluster.
 fn is_ours(state_dir: &Path) -> anyhow::Result<bool> {
-    let kept = DurableRecord::open(state_dir)?.get();
-    Ok(kept.incarnation.is_some() || kept.marker.is_some())
+    let record = DurableRecord::open(state_dir)?.get();
+    Ok(record.incarnation.is_some() || record.marker.is_some())
 }
 
 fn own_postgres(config: &Config) -> anyhow::Result<&PostgresConfig> {

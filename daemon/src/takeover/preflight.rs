@@ -76,14 +76,15 @@ pub async fn config_problems(config: &Config) -> anyhow::Result<Vec<String>> {
     Ok(problems)
 }
 
-/// Inspects the old server, and adds a refusal for each reason why it would not start under clusterd.
+/// Inspects the old server, and adds a blocker for each reason why it would not start under
+/// clusterd.
 pub(super) async fn inspect(config: &Config, settings: &Settings) -> anyhow::Result<Looked> {
-    let mut looked = look(config).await?;
-    if !looked.findings.refused.is_empty() {
-        return Ok(looked);
+    let mut inspection = look(config).await?;
+    if !inspection.findings.refused.is_empty() {
+        return Ok(inspection);
     }
     let own = own_postgres(config)?;
-    let imported = &looked.findings.imported;
+    let imported = &inspection.findings.imported;
     let mut check = Temporary::new(config, own).await?;
     check.0.auto_conf = unmanaged_auto_conf(&own.data_dir)?;
     let mut hba = [self_contained(&own.hba), imported.hba.clone()].concat();
@@ -103,15 +104,15 @@ pub(super) async fn inspect(config: &Config, settings: &Settings) -> anyhow::Res
     }
     problems.dedup();
     problems.extend(check.0.hba_problem(&hba).await?);
-    problems.extend(listen_problem(own, looked.old.port));
+    problems.extend(listen_problem(own, inspection.old.port));
     for problem in problems {
         refuse(
-            &mut looked.findings.refused,
+            &mut inspection.findings.refused,
             format!("PostgreSQL would not start under clusterd: {problem}"),
             "correct it in this config file or in the old server's configuration",
         );
     }
-    Ok(looked)
+    Ok(inspection)
 }
 
 /// A file that a line refers to would not be found from the scratch directory.

@@ -1,4 +1,4 @@
-//! What a take-over would do, for people: everything at once, refusals last, where they are seen.
+//! Formats the takeover report. Blockers come last, where they are most visible.
 
 use std::fmt::Write as _;
 
@@ -10,22 +10,22 @@ use crate::postgres::{OldFacts, OldServer, OldStandby};
 use super::checks::Findings;
 use super::estimate;
 
-/// Longest value of a parameter that is shown.
+/// Longer parameter values are truncated.
 const LONGEST: usize = 60;
 
 /// Parameters whose values may hold a password.
 const SECRETS: [&str; 3] = ["primary_conninfo", "restore_command", "archive_command"];
 
-/// The whole report.
+/// Formats the complete report.
 pub fn report(
     config: &Config,
     old: &OldServer,
     facts: &OldFacts,
-    found: &Findings,
-    way_back: &[String],
+    findings: &Findings,
+    rollback_steps: &[String],
 ) -> String {
     let mut text = String::new();
-    // Writing to a string cannot fail, here and below.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(
         text,
         "PostgreSQL {} of {}\n  process {} on port {}, system identifier {}, {} of data",
@@ -43,68 +43,68 @@ pub fn report(
     if let Some(standby) = &facts.standby {
         position(&mut text, standby);
     }
-    imported(&mut text, facts, found);
+    imported(&mut text, facts, findings);
     section(
         &mut text,
-        "Belongs to clusterd from then on",
-        found
+        "Parameters that clusterd will manage",
+        findings
             .replaced
             .iter()
             .map(|(name, value)| format!("{name} (was {})", shown(name, value))),
     );
     section(
         &mut text,
-        "This member's config file says otherwise, and wins",
-        found.overruled.iter().map(|(name, old, new)| {
+        "Parameters overridden by this member's config file",
+        findings.overruled.iter().map(|(name, old, new)| {
             format!("{name} = {} (was {})", shown(name, new), shown(name, old))
         }),
     );
-    section(&mut text, "Know before", found.warnings.iter().cloned());
+    section(&mut text, "Warnings", findings.warnings.iter().cloned());
     match &facts.standby {
         Some(_) => steps_of_standby(&mut text),
         None => gap(&mut text, config, facts),
     }
-    section(&mut text, "The way back", way_back.iter().cloned());
+    section(&mut text, "Rollback steps", rollback_steps.iter().cloned());
     section(
         &mut text,
         "REFUSED",
-        found
+        findings
             .refused
             .iter()
-            .map(|refusal| format!("{}\n    cure: {}", refusal.what, refusal.cure)),
+            .map(|blocker| format!("{}\n    fix: {}", blocker.what, blocker.cure)),
     );
     text
 }
 
 fn position(text: &mut String, standby: &OldStandby) {
     let follows = match (&standby.upstream, standby.is_streaming) {
-        (Some(upstream), true) => format!("streams from {upstream}"),
-        (_, _) => "does not stream".to_owned(),
+        (Some(upstream), true) => format!("streaming from {upstream}"),
+        (_, _) => "not streaming".to_owned(),
     };
     let _ = writeln!(
         text,
-        "  a standby: {follows}, has timeline {} up to {}",
+        "  standby: {follows}, on timeline {}, replayed up to {}",
         standby.timeline, standby.replayed
     );
 }
 
 fn steps_of_standby(text: &mut String) {
     let steps = [
-        "1. the group forms; nothing of the old standby is touched, and it streams on",
-        "2. its primary is taken over (clusterd --take-over there, last of all); until then nothing \
-         happens here",
-        "3. a fast stop here, and a start under clusterd with the data it has: it follows the \
-         cluster's primary, and is copied anew only if its WAL has left its primary's line",
+        "1. the cluster forms; the old standby is not changed and keeps streaming",
+        "2. its primary is taken over (run clusterd --take-over there last); until then \
+         nothing happens here",
+        "3. a fast shutdown here, then a start under clusterd with the existing data; the \
+         standby follows the cluster's primary, and is cloned only if its WAL has diverged",
     ];
     section(
         text,
-        "What happens",
+        "Takeover steps",
         steps.iter().map(|step| (*step).to_owned()),
     );
 }
 
-fn imported(text: &mut String, facts: &OldFacts, found: &Findings) {
-    let parameters = &found.imported.parameters;
+fn imported(text: &mut String, facts: &OldFacts, findings: &Findings) {
+    let parameters = &findings.imported.parameters;
     section(
         text,
         "Imported: parameters",
@@ -115,12 +115,12 @@ fn imported(text: &mut String, facts: &OldFacts, found: &Findings) {
     section(
         text,
         "Imported: pg_hba.conf, below the rules of clusterd and of the config file",
-        found.imported.hba.iter().cloned(),
+        findings.imported.hba.iter().cloned(),
     );
     section(
         text,
         "Imported: pg_ident.conf",
-        found.imported.ident.iter().cloned(),
+        findings.imported.ident.iter().cloned(),
     );
     section(
         text,
@@ -131,8 +131,8 @@ fn imported(text: &mut String, facts: &OldFacts, found: &Findings) {
             } else {
                 "physical"
             };
-            let use_now = if slot.is_active { "in use" } else { "idle" };
-            format!("{} ({kind}, {use_now})", slot.name)
+            let usage = if slot.is_active { "in use" } else { "idle" };
+            format!("{} ({kind}, {usage})", slot.name)
         }),
     );
     section(
@@ -141,7 +141,7 @@ fn imported(text: &mut String, facts: &OldFacts, found: &Findings) {
         facts
             .tablespaces
             .iter()
-            .map(|(name, place)| format!("{name} at {}", place.display())),
+            .map(|(name, location)| format!("{name} at {}", location.display())),
     );
     section(
         text,
@@ -162,30 +162,30 @@ fn gap(text: &mut String, config: &Config, facts: &OldFacts) {
         .map(|member| member.name.to_string())
         .collect();
     let others = match others.is_empty() {
-        true => "there are none".to_owned(),
+        true => "none".to_owned(),
         false => others.join(", "),
     };
     let steps = [
-        "the group forms; nothing of the old server is touched".to_owned(),
+        "the cluster forms; the old server is not changed".to_owned(),
         format!(
-            "a CHECKPOINT while clients go on ({} of WAL since the last one)",
+            "a CHECKPOINT while clients are still served ({} of WAL since the last one)",
             size(facts.since_checkpoint_bytes)
         ),
-        "the one restart: a fast stop, a start in recovery, a promotion. Clients see a gap of a few \
-         seconds, which is measured and shown"
+        "one restart: fast shutdown, start in recovery, promotion. Clients see a few seconds \
+         of downtime, which is measured and reported"
             .to_owned(),
         format!(
-            "the other members with PostgreSQL follow ({others}): a standby of today that is taken \
-             over keeps its data, an empty one is cloned"
+            "the other database members attach ({others}): an existing standby that is taken \
+             over keeps its data, and an empty member is cloned"
         ),
     ];
     let steps = steps
         .iter()
         .zip(1..)
         .map(|(step, number)| format!("{number}. {step}"));
-    section(text, "What happens", steps);
-    let gap = estimate::words(&facts.pace, facts.since_checkpoint_bytes);
-    section(text, "The gap, estimated", gap.into_iter());
+    section(text, "Takeover steps", steps);
+    let downtime = estimate::words(&facts.pace, facts.since_checkpoint_bytes);
+    section(text, "Estimated downtime", downtime.into_iter());
 }
 
 fn section(text: &mut String, title: &str, lines: impl Iterator<Item = String>) {

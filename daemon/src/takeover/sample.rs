@@ -1,4 +1,4 @@
-//! `--generate-config`: the sample file, filled in for a PostgreSQL that is here already.
+//! `--generate-config`: the sample config file, filled in for an existing PostgreSQL installation.
 
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,19 +13,20 @@ use crate::postgres::OldServer;
 /// Every key, with its meaning and its default.
 const SAMPLE: &str = include_str!("../../../config/clusterd.toml");
 
-/// Where Debian's packages and their like put the programs of a major.
+/// Where Debian-style packages install the binaries of each major version.
 const PROGRAMS: &str = "/usr/lib/postgresql";
 
-/// The sample with this host's name and with directories, port and user of the server in `data_dir`, which need not run.
+/// The sample config with this host's name, and the directories, port and user of the server in
+/// `data_dir`. The server need not be running.
 ///
 /// # Errors
-/// There is no PostgreSQL.
+/// `data_dir` is not a PostgreSQL data directory.
 pub fn sample(data_dir: &Path) -> anyhow::Result<String> {
-    let place = data_dir.display();
+    let path = data_dir.display();
     let major = std::fs::read_to_string(data_dir.join("PG_VERSION"))
-        .with_context(|| format!("{place} is no data directory of PostgreSQL"))?;
-    let owner = std::fs::metadata(data_dir).with_context(|| format!("look at {place}"))?;
-    let owner = User::from_uid(Uid::from_raw(owner.uid()))?.context("nobody owns it")?;
+        .with_context(|| format!("{path} is not a PostgreSQL data directory"))?;
+    let owner = std::fs::metadata(data_dir).with_context(|| format!("could not stat {path}"))?;
+    let owner = User::from_uid(Uid::from_raw(owner.uid()))?.context("the owner of the data directory is not a known user")?;
     let server = OldServer::find(data_dir)?;
     let bin_dir = server
         .as_ref()
@@ -41,7 +42,7 @@ pub fn sample(data_dir: &Path) -> anyhow::Result<String> {
         text = text.replace("\"db1.example:8009\"", &format!("\"{host}:8009\""));
     }
     set(&mut text, "bin_dir", bin_dir.display());
-    set(&mut text, "data_dir", place);
+    set(&mut text, "data_dir", path);
     set(&mut text, "os_user", owner.name);
     if let Some(server) = server {
         set(&mut text, "port", server.port);
@@ -49,17 +50,17 @@ pub fn sample(data_dir: &Path) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// Gives the first line of that key this value, whether it was in force or an example.
+/// Sets the value on the first line for `key`, uncommenting it if necessary.
 fn set(text: &mut String, key: &str, value: impl Display) {
     let value = value.to_string();
     let value = match value.parse::<u16>() {
         Ok(number) => number.to_string(),
         Err(_) => format!("{value:?}"),
     };
-    let begins = [format!("{key} = "), format!("#{key} = ")];
+    let prefixes = [format!("{key} = "), format!("#{key} = ")];
     let mut is_set = false;
     let lines = text.lines().map(|line| {
-        if is_set || !begins.iter().any(|begin| line.starts_with(begin)) {
+        if is_set || !prefixes.iter().any(|prefix| line.starts_with(prefix)) {
             return line.to_owned();
         }
         is_set = true;

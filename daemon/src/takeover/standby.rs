@@ -1,11 +1,13 @@
-//! A standby of the old primary: what is to be known of it, and its hand-over.
+//! Assesses and takes over a standby of the old primary.
 //!
-//! The old standby goes on streaming from the old primary, in its old server, until that primary is
-//! the cluster's (DESIGN section 5: nothing here can be promoted before). Only then is it stopped in
-//! order and started under the guard, with the data it has. The surprise: the number of a timeline proves
-//! nothing about a stranger's WAL, because somebody may have run it out of recovery for a moment. So it
-//! must stream at the first look, and at the last one, in the same process, have replayed to the very
-//! byte where its primary's WAL ended; anything else is refused, not repaired.
+//! The old standby keeps streaming until its primary has been taken over; nothing here can be
+//! promoted before that (`docs/internals/design.md`, section 5). It is then shut down cleanly and
+//! started under the guard with its existing data.
+//!
+//! A timeline number proves nothing about an unmanaged server's WAL, because the server may have
+//! been promoted briefly. It must therefore be streaming at the first inspection, and the same
+//! process must later have replayed exactly to the end of its primary's WAL. Anything else is
+//! refused, not repaired.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,49 +25,52 @@ use super::first_start::{StartGuard, replace_server};
 use super::handover::{Hold, OPEN_LIMIT, Place, keep};
 use super::{Looked, look};
 
-/// How long it may take to replay what its primary wrote last.
+/// How long the standby may take to replay its primary's last WAL.
 const PROOF_LIMIT: Duration = Duration::from_secs(60);
-/// How often that is looked at.
+/// How often its position is checked meanwhile.
 const PROOF_STEP: Duration = Duration::from_millis(100);
-const TO_CLONE: &str = "(to have it cloned: stop it, empty its data directory, start clusterd)";
-const NOT_STREAMING: &str = "it does not stream: whether its WAL is its primary's cannot be told";
+const TO_CLONE: &str = "(to clone it instead: stop it, empty its data directory and start clusterd)";
+const NOT_STREAMING: &str = "the standby is not streaming, so its WAL cannot be verified against its primary's";
 
-/// What is special about taking a standby over; the rest is as for a primary.
-pub fn assess(situation: &Situation<'_>, standby: &OldStandby, found: &mut Findings) {
+/// The checks that apply only to a standby.
+pub fn assess(input: &Situation<'_>, standby: &OldStandby, findings: &mut Findings) {
     if !standby.has_signal {
         refuse(
-            &mut found.refused,
-            "it is in recovery without standby.signal: a restore, no standby",
-            "let it finish, then take it over as what it is; or let this member begin with an empty \
-             data directory",
+            &mut findings.refused,
+            "the server is in recovery without standby.signal, so it is being restored and \
+             is not a standby",
+            "let the recovery finish and then take the server over, or start this member \
+             with an empty data directory",
         );
     }
-    for target in &situation.facts.recovery_targets {
+    for target in &input.facts.recovery_targets {
         let (name, value) = target.split_once(" = ").unwrap_or((target, ""));
-        if !found.replaced.iter().any(|(known, _)| known == name) {
+        if !findings.replaced.iter().any(|(known, _)| known == name) {
             let value = value.trim_matches('\'').to_owned();
-            found.replaced.push((name.to_owned(), value));
+            findings.replaced.push((name.to_owned(), value));
         }
     }
-    let facts = situation.facts;
+    let facts = input.facts;
     if !standby.is_streaming {
         refuse(
-            &mut found.refused,
+            &mut findings.refused,
             NOT_STREAMING,
-            "see why in its log, and repeat this when it streams; or let this member begin with an \
-             empty data directory: it is cloned",
+            "check its log and retry once it is streaming, or start this member with an \
+             empty data directory to have it cloned",
         );
     }
-    let mut warn = |text: String| found.warnings.push(text);
-    if situation.port != situation.postgres.port {
+    let mut warn = |text: String| findings.warnings.push(text);
+    if input.port != input.postgres.port {
         warn(format!(
-            "it listens on port {}, and will on {} (postgres.port): clients must follow",
-            situation.port, situation.postgres.port
+            "the server listens on port {} and will move to port {} (postgres.port); update \
+             the clients",
+            input.port, input.postgres.port
         ));
     }
     for other in &facts.standbys {
         warn(format!(
-            "`{other}` streams from this standby: every member will stream from the primary"
+            "`{other}` streams from this standby; after the takeover, every member streams \
+             from the primary"
         ));
     }
     let delay = facts
@@ -74,8 +79,8 @@ pub fn assess(situation: &Situation<'_>, standby: &OldStandby, found: &mut Findi
         .find(|parameter| parameter.name == "recovery_min_apply_delay" && parameter.value != "0");
     if delay.is_some() {
         warn(
-            "recovery_min_apply_delay is imported: it goes on replaying late. Set it to 0 for the \
-             take-over, which waits until it has replayed what comes now"
+            "recovery_min_apply_delay is imported, so replay stays delayed. Set it to 0 for \
+             the takeover, which waits until the standby has replayed the current WAL"
                 .to_owned(),
         );
     }
@@ -84,18 +89,18 @@ pub fn assess(situation: &Situation<'_>, standby: &OldStandby, found: &mut Findi
 impl Looked {
     fn standby(&self) -> anyhow::Result<&OldStandby> {
         let standby = self.facts.standby.as_ref();
-        standby.context("it is no standby any more: somebody has promoted it")
+        standby.context("the old server is no longer a standby: it has been promoted")
     }
 }
 
-/// Waits for the primary, then stops the old standby and makes its data a member's.
+/// Waits until the primary has been taken over, then stops the old standby and adopts its data.
 ///
 /// # Errors
-/// Why it was not done; the old directory is as it was.
+/// The takeover was refused or failed; the old data directory is unchanged.
 pub async fn hand_over(
-    first_look: &Looked,
-    place: &Place<'_>,
-    first: MemberReport,
+    first_inspection: &Looked,
+    context: &Place<'_>,
+    initial_report: MemberReport,
     start_guard: StartGuard,
 ) -> anyhow::Result<()> {
     let Place {
@@ -104,63 +109,65 @@ pub async fn hand_over(
         postgres,
         hold,
         durable,
-    } = *place;
+    } = *context;
     wait_for_primary(
-        first_look.facts.system_identifier,
+        first_inspection.facts.system_identifier,
         config,
         store,
         hold,
-        first,
+        initial_report,
     )
     .await?;
-    let now = wait_until_proven(first_look, place).await?;
-    keep(config, postgres, &now)?;
+    let latest = wait_until_proven(first_inspection, context).await?;
+    keep(config, postgres, &latest)?;
     tracing::info!(
         reason = "take-over",
-        pid = now.old.pid,
-        "stops the old standby"
+        pid = latest.old.pid,
+        "stopping the old standby"
     );
-    replace_server(&now, place, start_guard).await?;
-    // It streamed until now: whatever it has beyond the old timeline it has from that primary.
+    replace_server(&latest, context, start_guard).await?;
+    // It streamed until now, so any WAL beyond the old timeline came from the cluster's primary.
     let line = store.state().state.epoch();
     let incarnation = Incarnation(rand::random());
     durable
-        .change(move |kept| {
-            kept.incarnation = Some(incarnation);
-            kept.line = Some(line);
+        .change(move |record| {
+            record.incarnation = Some(incarnation);
+            record.line = Some(line);
         })
         .await
-        .context("keep that the data is a member's")?;
+        .context("could not record the data directory as this member's")?;
     Ok(())
 }
 
-/// Waits until its WAL is shown to be the primary's, in the process that streamed at the first look.
-async fn wait_until_proven(first_look: &Looked, place: &Place<'_>) -> anyhow::Result<Looked> {
-    let first = first_look.standby()?;
+/// Waits until the standby's WAL is verified to be the primary's. It must still be the process that
+/// was streaming at the first inspection.
+async fn wait_until_proven(first_inspection: &Looked, context: &Place<'_>) -> anyhow::Result<Looked> {
+    let first = first_inspection.standby()?;
     let before = first.replayed;
     let began = Instant::now();
     loop {
-        let now = look(place.config).await?;
-        // That it does not stream now is no wonder: its primary was stopped.
-        let refused = now.findings.refused.iter();
-        Looked::refuse_any(refused.filter(|it| it.what != NOT_STREAMING))?;
+        let latest = look(context.config).await?;
+        // It is expected not to be streaming now, because its primary was stopped.
+        let refused = latest.findings.refused.iter();
+        Looked::refuse_any(refused.filter(|blocker| blocker.what != NOT_STREAMING))?;
         anyhow::ensure!(
-            now.old.is_same_process(&first_look.old),
-            "the old standby was restarted meanwhile; it was not touched: repeat it"
+            latest.old.is_same_process(&first_inspection.old),
+            "the old standby was restarted during the takeover; it was not changed, so retry \
+             the takeover"
         );
-        let standby = &since(first, now.standby()?);
-        let own_fork = place.postgres.fork_of(standby.timeline)?;
-        let state = place.store.state().state.clone();
+        let standby = &since(first, latest.standby()?);
+        let own_fork = context.postgres.fork_of(standby.timeline)?;
+        let state = context.store.state().state.clone();
         let local = Local {
             own_fork,
             follows_primary: follows_primary(&state, standby).await,
         };
         match prove(&state.ledger, standby, local) {
-            Proof::Given if standby.replayed > before => return Ok(now),
-            Proof::Against(why) => bail!("the old standby {why}; it was not touched {TO_CLONE}"),
+            Proof::Given if standby.replayed > before => return Ok(latest),
+            Proof::Against(reason) => bail!("the old standby {reason}; it was not changed {TO_CLONE}"),
             Proof::Given | Proof::NotYet if began.elapsed() > PROOF_LIMIT => bail!(
-                "in {PROOF_LIMIT:?} the old standby has not replayed everything its primary wrote \
-                 before its stop, so nothing shows that its WAL is its primary's; it was not touched \
+                "the old standby did not replay all of its primary's WAL within \
+                 {PROOF_LIMIT:?}, so its WAL could not be verified; it was not changed \
                  {TO_CLONE}"
             ),
             Proof::Given | Proof::NotYet => sleep(PROOF_STEP).await,
@@ -168,68 +175,70 @@ async fn wait_until_proven(first_look: &Looked, place: &Place<'_>) -> anyhow::Re
     }
 }
 
-/// The same process, looked at again: its timeline is never an older one than it was. While nobody sends it
-/// WAL it knows its timeline only from its control file, which says the one of its last restartpoint, minutes
-/// ago; after a failover of the old cluster that may be the one before.
-fn since(first: &OldStandby, now: &OldStandby) -> OldStandby {
+/// Combines two inspections of the same process, so that its timeline never goes back.
+///
+/// While it receives no WAL, the server reports the timeline of its last restartpoint, which may be
+/// minutes old and predate a failover of the old cluster.
+fn since(first: &OldStandby, latest: &OldStandby) -> OldStandby {
     OldStandby {
-        timeline: now.timeline.max(first.timeline),
-        ..now.clone()
+        timeline: latest.timeline.max(first.timeline),
+        ..latest.clone()
     }
 }
 
-/// What is known about the WAL of an old standby.
+/// Whether an old standby's WAL is its primary's.
 #[derive(Debug, PartialEq, Eq)]
 enum Proof {
-    /// It is the primary's.
+    /// It is.
     Given,
-    /// It may be, as far as it goes.
+    /// It may be, but the standby has not replayed enough to tell.
     NotYet,
-    /// It is not, and why.
+    /// It is not, for this reason.
     Against(String),
 }
 
-/// What is known of it on this host alone.
+/// What is known about the standby from this host alone.
 #[derive(Clone, Copy)]
 struct Local {
-    /// Where its timeline began, by its own files.
+    /// The fork LSN of its timeline, according to its own history file.
     own_fork: Option<Lsn>,
-    /// It streams now from where the cluster's primary listens.
+    /// Whether it is streaming from the address of the cluster's primary.
     follows_primary: bool,
 }
 
-/// Whether it streams from the holder of the newest epoch, whatever name it knows that by.
+/// Whether the standby streams from the primary of the newest epoch, under any of its host names.
 async fn follows_primary(state: &ClusterState, standby: &OldStandby) -> bool {
-    let holder = state.reign.as_ref().map(|reign| &reign.holder);
+    let holder = state.reign.as_ref().map(|epoch_state| &epoch_state.holder);
     let primary = holder.and_then(|holder| state.members.get(holder));
     let (Some(primary), Some(upstream)) = (primary, &standby.upstream) else {
         return false;
     };
     let address = &primary.addresses.postgres;
-    let resolve = async |place: &str| -> Vec<SocketAddr> {
-        let found = tokio::net::lookup_host(place).await;
-        found.map(Iterator::collect).unwrap_or_default()
+    let resolve = async |host: &str| -> Vec<SocketAddr> {
+        let addresses = tokio::net::lookup_host(host).await;
+        addresses.map(Iterator::collect).unwrap_or_default()
     };
-    let (theirs, ours) = (resolve(upstream).await, resolve(address).await);
-    standby.is_streaming && (upstream == address || theirs.iter().any(|it| ours.contains(it)))
+    let (upstream_addresses, primary_addresses) = (resolve(upstream).await, resolve(address).await);
+    standby.is_streaming && (upstream == address || upstream_addresses.iter().any(|resolved| primary_addresses.contains(resolved)))
 }
 
-/// Compares where it is with the ledger, to the byte: two histories that share a number do not share
-/// the place where the primary's ended.
+/// Compares the standby's exact position with the timeline ledger. Two histories may share a
+/// timeline number, but not the LSN at which the primary's WAL ended.
 fn prove(ledger: &Ledger, standby: &OldStandby, local: Local) -> Proof {
     let timeline = standby.timeline;
     if let Some(entry) = ledger.entry(timeline) {
-        // It has followed a new primary by itself; the cluster's, or another that began at that place.
+        // It has already followed a new primary: the cluster's, or another one that forked at the
+        // same LSN.
         let fork = entry.fork();
         return match local.own_fork {
             Some(own) if own == fork && local.follows_primary => Proof::Given,
             Some(own) if own == fork => Proof::NotYet,
             Some(_) | None => Proof::Against(format!(
-                "has a timeline {timeline} that did not begin at {fork}, as its primary's did"
+                "has a timeline {timeline} that did not fork at {fork}, unlike its primary's"
             )),
         };
     }
-    // A Grant that was never promoted has left nothing.
+    // An epoch whose member was never promoted has no fork.
     let forks = ledger
         .entries
         .iter()
@@ -238,7 +247,7 @@ fn prove(ledger: &Ledger, standby: &OldStandby, local: Local) -> Proof {
     match ends.iter().max() {
         _ if ends.contains(&standby.replayed) => Proof::Given,
         Some(end) if standby.replayed > *end => Proof::Against(format!(
-            "has WAL up to {}, and its primary's ended at {end}",
+            "has WAL up to {}, but its primary's WAL ended at {end}",
             standby.replayed
         )),
         None if timeline > ledger.base => Proof::Against(format!(
@@ -248,26 +257,27 @@ fn prove(ledger: &Ledger, standby: &OldStandby, local: Local) -> Proof {
     }
 }
 
-/// Until an epoch of the cluster's has been promoted: the primary is taken over.
+/// Waits until the primary has been taken over, that is, until the cluster's first promotion.
 async fn wait_for_primary(
     own: u64,
     config: &Config,
     store: &ClusterStore,
     hold: &Hold,
-    first: MemberReport,
+    initial_report: MemberReport,
 ) -> anyhow::Result<()> {
     hold.report.send_replace(Some(MemberReport {
-        // Not told: the one that tells it brings the first data.
+        // Withheld: a member that reports its system identifier may be chosen as the bootstrap
+        // source.
         system_identifier: None,
         postgres: PostgresStatus::Unknown {
-            why: "a standby that is taken over after its primary".to_owned(),
+            why: "this standby will be taken over after its primary".to_owned(),
         },
-        verdict: "waits until its primary is taken over".to_owned(),
-        ..first
+        verdict: "waiting for its primary to be taken over".to_owned(),
+        ..initial_report
     }));
     tracing::info!(
         reason = "take-over",
-        "the old standby goes on as it is until its primary is taken over"
+        "the old standby keeps running until its primary has been taken over"
     );
     let mut applied = store.watch();
     let is_ready = |state: &ClusterState| {
@@ -282,44 +292,46 @@ async fn wait_for_primary(
     let state = applied
         .wait_for(|applied| is_ready(&applied.state))
         .await
-        .context("Raft has ended")?
+        .context("Raft has shut down")?
         .state
         .clone();
     if state.system_identifier.is_some_and(|other| other != own) {
         bail!(
-            "this is a standby of database system {own}, and the cluster's is {}: it is not taken \
-             over, and was not touched",
+            "cannot take over the standby: its system identifier is {own}, but the cluster's \
+             is {}; it was not changed",
             state.system_identifier.unwrap_or_default()
         );
     }
     if state.initializer.as_ref() == Some(&config.name) {
         bail!(
-            "this member was told to bring the first data, but it has a standby; it was not touched"
+            "this member was selected to bootstrap the cluster, but its server is a standby; \
+             it was not changed"
         );
     }
     Ok(())
 }
 
-/// Waits until it streams from the cluster's primary, and tells so.
+/// Waits until the standby streams from the cluster's primary, and logs the result.
 pub async fn tell_streaming(
-    looked: &Looked,
-    mut seen: tokio::sync::watch::Receiver<PostgresStatus>,
+    inspection: &Looked,
+    mut status_updates: tokio::sync::watch::Receiver<PostgresStatus>,
 ) {
     let streams = |status: &PostgresStatus| {
         matches!(status, PostgresStatus::Standby(standby)
-            if standby.follows.is_some() && standby.receiver.as_ref().is_some_and(|it| it.is_streaming))
+            if standby.follows.is_some() && standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming))
     };
-    match timeout(OPEN_LIMIT, seen.wait_for(streams)).await {
+    match timeout(OPEN_LIMIT, status_updates.wait_for(streams)).await {
         Ok(Ok(_)) => {
             tracing::info!(
                 reason = "taken-over",
-                "taken over as a standby; it streams from the cluster's primary"
+                "takeover completed; the standby is streaming from the cluster's primary"
             );
-            println!("\nThe way back\n  {}", looked.way_back.join("\n  "));
+            println!("\nRollback steps\n  {}", inspection.way_back.join("\n  "));
         }
         Ok(Err(_)) | Err(_) => tracing::warn!(
             reason = "take-over",
-            "the standby does not stream yet, {OPEN_LIMIT:?} after its stop (see `clusterctl status`)"
+            "the standby is not streaming {OPEN_LIMIT:?} after it was stopped (see \
+             `clusterctl status`)"
         ),
     }
 }
@@ -330,7 +342,7 @@ mod tests {
     use cluster_core::model::ledger::LedgerEntry;
     use cluster_core::model::{Epoch, TimelineId};
 
-    /// Taken over on timeline 3 at 500, promoted onto 4 there.
+    /// A cluster taken over on timeline 3 at LSN 500, and promoted onto timeline 4 there.
     fn proof(timeline: u32, replayed: u64, own_fork: Option<u64>) -> Proof {
         proof_from(timeline, replayed, own_fork, true)
     }
@@ -372,7 +384,7 @@ mod tests {
     fn only_the_very_end_of_its_primarys_wal_proves_a_standby() {
         assert_eq!(proof(3, 500, Some(200)), Proof::Given);
         assert_eq!(proof(3, 499, Some(200)), Proof::NotYet);
-        assert_eq!(proof(2, 100, None), Proof::NotYet, "not there yet");
+        assert_eq!(proof(2, 100, None), Proof::NotYet, "still on an older timeline");
         assert!(matches!(proof(3, 501, Some(200)), Proof::Against(_)));
         assert!(matches!(proof(5, 400, Some(300)), Proof::Against(_)));
     }
@@ -386,19 +398,19 @@ mod tests {
             upstream: None,
             has_signal: true,
         };
-        let now = since(&seen(3, 400), &seen(2, 500));
-        assert_eq!((now.timeline, now.replayed), (TimelineId(3), Lsn(500)));
-        let now = since(&seen(3, 400), &seen(4, 700));
-        assert_eq!(now.timeline, TimelineId(4), "it has followed");
+        let latest = since(&seen(3, 400), &seen(2, 500));
+        assert_eq!((latest.timeline, latest.replayed), (TimelineId(3), Lsn(500)));
+        let latest = since(&seen(3, 400), &seen(4, 700));
+        assert_eq!(latest.timeline, TimelineId(4), "followed the new timeline");
     }
 
     #[test]
     fn a_timeline_of_the_same_number_must_begin_where_the_clusters_does() {
-        assert_eq!(proof(4, 700, Some(500)), Proof::Given, "it has followed");
+        assert_eq!(proof(4, 700, Some(500)), Proof::Given, "followed the new timeline");
         assert_eq!(
             proof_from(4, 700, Some(500), false),
             Proof::NotYet,
-            "another server that was promoted at the same place"
+            "another server promoted at the same LSN"
         );
         for fork in [Some(480), Some(520), None] {
             assert!(matches!(proof(4, 700, fork), Proof::Against(_)), "{fork:?}");

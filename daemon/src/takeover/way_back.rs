@@ -1,15 +1,15 @@
-//! The way back to the old server, as commands to copy. Before its restart there is nothing to undo;
-//! afterwards its data stays, with everything that was written under clusterd.
+//! Generates the shell commands that revert a takeover. Before the restart there is nothing to
+//! undo. Afterwards the data is kept, including everything written under clusterd.
 
 use std::path::Path;
 
 use crate::config::{Config, GuardStarter, PostgresConfig};
 use crate::postgres::OldServer;
 
-/// Where things for the way back are kept, below `state_dir`.
+/// The subdirectory of `state_dir` with the files needed for a rollback.
 pub const KEPT: &str = "taken-over";
 
-/// The steps: comments begin with `#`, everything else is a command.
+/// The rollback steps for a primary. Lines starting with `#` are comments; the others are commands.
 pub fn way_back(
     config: &Config,
     postgres: &PostgresConfig,
@@ -17,21 +17,22 @@ pub fn way_back(
     config_file: &Path,
 ) -> Vec<String> {
     let data = quote(&postgres.data_dir.display().to_string());
-    let kept = config.state_dir.join(KEPT);
+    let backup_dir = config.state_dir.join(KEPT);
     let mut steps = vec![
-        "# Before the restart: end clusterd (Ctrl-C). Nothing of the old server was changed.".to_owned(),
-        "# After it: 1. on every other member, then here, end clusterd and its guard; that stops PostgreSQL."
+        "# Before the restart: stop clusterd (Ctrl-C). The old server has not been changed.".to_owned(),
+        "# After the restart: 1. Stop clusterd and its guard on every other member, then \
+         here. This stops PostgreSQL."
             .to_owned(),
         end_daemon(config),
     ];
-    steps.push("# 2. Here: take away what makes it a standby and what clusterd added.".to_owned());
+    steps.push("# 2. On this host, remove standby.signal and the files that clusterd added.".to_owned());
     steps.push(format!(
         "rm -f {data}/standby.signal {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json"
     ));
-    steps.push(put_back_auto_conf(&kept, &data));
-    steps.push("# 3. Start it as before.".to_owned());
+    steps.push(put_back_auto_conf(&backup_dir, &data));
+    steps.push("# 3. Start the server as before.".to_owned());
     steps.push(start(postgres, old, config_file));
-    steps.push("# 4. Drop the members' slots: they would keep WAL for ever.".to_owned());
+    steps.push("# 4. Drop the members' replication slots, which would retain WAL indefinitely.".to_owned());
     steps.push(format!(
         "runuser -u {} -- {} {} -p {} -d postgres -c \"SELECT pg_drop_replication_slot(slot_name) \
          FROM pg_replication_slots WHERE slot_name LIKE 'clusterd\\_%'\"",
@@ -44,13 +45,15 @@ pub fn way_back(
         old.port,
     ));
     steps.push(format!(
-        "# 5. Before another take-over, empty {} on every member, and the other members' data directories.",
+        "# 5. Before another takeover, empty {} on every member, and the other members' data \
+         directories.",
         config.state_dir.display()
     ));
     steps
 }
 
-/// The same for a standby: it goes back to following its old primary, with `standby.signal`.
+/// The rollback steps for a standby, which keeps `standby.signal` and follows its old primary
+/// again.
 pub fn of_standby(
     config: &Config,
     postgres: &PostgresConfig,
@@ -58,20 +61,21 @@ pub fn of_standby(
     config_file: &Path,
 ) -> Vec<String> {
     let data = quote(&postgres.data_dir.display().to_string());
-    let kept = config.state_dir.join(KEPT);
+    let backup_dir = config.state_dir.join(KEPT);
     vec![
-        "# Until its primary is taken over: end clusterd (Ctrl-C). Nothing of the old standby was \
-         changed."
+        "# Before its primary is taken over: stop clusterd (Ctrl-C). The old standby has not \
+         been changed."
             .to_owned(),
-        "# After it: 1. end clusterd and its guard here; that stops PostgreSQL.".to_owned(),
+        "# Afterwards: 1. Stop clusterd and its guard on this host. This stops PostgreSQL.".to_owned(),
         end_daemon(config),
-        "# 2. Put its own settings back, with what a standby may not have less of than its primary had \
-         under clusterd, and take away what clusterd added."
+        "# 2. Restore its settings, add the minimum values that recovery now requires, and \
+         remove the files that clusterd added."
             .to_owned(),
-        put_back_auto_conf(&kept, &data),
+        put_back_auto_conf(&backup_dir, &data),
         format!("cat {data}/clusterd-foreign-start.conf >> {data}/postgresql.auto.conf"),
         format!("rm -f {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json"),
-        "# 3. When its primary runs as before (see the way back there): start it as before."
+        "# 3. Once its primary has been rolled back (see the steps there), start the standby \
+         as before."
             .to_owned(),
         start(postgres, old, config_file),
     ]
@@ -84,22 +88,22 @@ fn end_daemon(config: &Config) -> String {
     }
 }
 
-fn put_back_auto_conf(kept: &Path, data: &str) -> String {
+fn put_back_auto_conf(backup_dir: &Path, data: &str) -> String {
     format!(
         "cp -p {} {data}/postgresql.auto.conf",
-        quote(&kept.join("postgresql.auto.conf").display().to_string())
+        quote(&backup_dir.join("postgresql.auto.conf").display().to_string())
     )
 }
 
-/// The command that started it, as far as it can be told.
+/// The command that originally started the server, as far as it can be determined.
 fn start(postgres: &PostgresConfig, old: &OldServer, config_file: &Path) -> String {
     let debian = config_file
         .parent()
-        .and_then(|place| place.strip_prefix("/etc/postgresql").ok());
-    if let Some(place) = debian {
+        .and_then(|directory| directory.strip_prefix("/etc/postgresql").ok());
+    if let Some(directory) = debian {
         return format!(
             "pg_ctlcluster {} start",
-            place.display().to_string().replace('/', " ")
+            directory.display().to_string().replace('/', " ")
         );
     }
     if let Some(unit) = &old.unit {
@@ -132,7 +136,7 @@ fn start(postgres: &PostgresConfig, old: &OldServer, config_file: &Path) -> Stri
     )
 }
 
-/// As a shell reads it.
+/// Quotes a word for the shell.
 fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,+@%".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {

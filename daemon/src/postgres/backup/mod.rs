@@ -1,5 +1,5 @@
-//! A base backup of the running server, primary or standby, as archives in a directory; and what makes
-//! the archive of WAL whole across a promotion.
+//! Takes tar-format base backups of the running server, and keeps the WAL archive free of gaps
+//! across a promotion.
 
 mod mode;
 mod pace;
@@ -19,50 +19,51 @@ use super::options::Progress;
 use super::swap::remove_tree;
 use super::{Error, Postgres, durable_file};
 
-/// So many folders deep a data directory is looked at: a link may lead in a circle.
+/// Depth limit when measuring a data directory, because symbolic links may form a cycle.
 const DEEPEST: u32 = 12;
 
-/// What pg_basebackup says about a copy.
+/// The manifest that pg_basebackup writes.
 const MANIFEST: &str = "backup_manifest";
 
-/// What was copied.
+/// A finished base backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BaseBackup {
     /// The timeline of its WAL.
     pub timeline: TimelineId,
-    /// Where replay begins.
+    /// Where WAL replay starts.
     pub start: Lsn,
-    /// Where it is consistent.
+    /// Where the backup becomes consistent.
     pub end: Lsn,
-    /// Names of the files in the directory.
+    /// Names of the files in the backup directory.
     pub files: Vec<String>,
 }
 
 impl Postgres {
-    /// Where this server's WAL lies.
+    /// The path of `pg_wal`.
     pub fn wal_directory(&self) -> PathBuf {
         self.data_path("pg_wal")
     }
 
-    /// A directory of ours beside the configuration.
-    pub fn spool(&self, folder: &str) -> PathBuf {
-        self.state_path(folder)
+    /// The path of a spool directory inside the state directory.
+    pub fn spool(&self, directory: &str) -> PathBuf {
+        self.state_path(directory)
     }
 
-    /// Copies the running server into `place`, with the WAL that makes the copy consistent. What an earlier
-    /// attempt left there is removed first.
+    /// Takes a base backup into `path`, including the WAL that makes it consistent. Leftovers of an
+    /// earlier attempt are removed first.
     ///
     /// # Errors
-    /// Not enough disk space; pg_basebackup failed, was ended by a fence, or reports no WAL range.
+    /// There is not enough disk space, or pg_basebackup failed, was killed by fencing, or reported
+    /// no WAL range.
     pub async fn base_backup_into(
         &self,
-        place: &Path,
+        path: &Path,
         label: &str,
         progress: watch::Sender<Progress>,
     ) -> Result<BaseBackup, Error> {
-        remove_tree(place)?;
-        durable_file::make_directory(place, self.owner())?;
-        self.require_room(place).await?;
+        remove_tree(path)?;
+        durable_file::make_directory(path, self.owner())?;
+        self.require_room(path).await?;
         self.wait_for_new_tablespaces().await?;
         let options = self.options();
         let login = format!(
@@ -74,10 +75,10 @@ impl Postgres {
         );
         let arguments = vec![
             format!("--dbname={login}"),
-            format!("--pgdata={}", place.display()),
+            format!("--pgdata={}", path.display()),
             "--format=tar".to_owned(),
             "--wal-method=stream".to_owned(),
-            // Whoever stores the copy makes it durable there.
+            // Durability is the job of the code that stores the backup in the repository.
             "--no-sync".to_owned(),
             "--checkpoint=fast".to_owned(),
             "--manifest-checksums=CRC32C".to_owned(),
@@ -86,57 +87,57 @@ impl Postgres {
             "--progress".to_owned(),
             "--verbose".to_owned(),
         ];
-        self.copy(arguments, place, progress).await?;
-        describe(place)
+        self.copy(arguments, path, progress).await?;
+        describe(path)
     }
 
-    async fn require_room(&self, place: &Path) -> Result<(), Error> {
+    async fn require_room(&self, path: &Path) -> Result<(), Error> {
         let postgres = self.clone();
-        let needs = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
-        // Not known is no reason: pg_basebackup says when it is not enough.
-        let (needs, has) = (needs.unwrap_or(0), free_bytes(place));
-        match needs <= has {
+        let needed = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
+        // An unknown size is not an error: pg_basebackup reports a full disk itself.
+        let (needed, available) = (needed.unwrap_or(0), free_bytes(path));
+        match needed <= available {
             true => Ok(()),
             false => {
-                remove_tree(place)?;
+                remove_tree(path)?;
                 Err(Error::NoRoom {
-                    needs_bytes: needs,
-                    has_bytes: has,
+                    needs_bytes: needed,
+                    has_bytes: available,
                 })
             }
         }
     }
 
-    /// How much lies in the data directory and where its links lead, without WAL; about what a copy takes. Reads every
-    /// folder: call it where that may take a while.
+    /// The approximate size of a backup: the data directory and its tablespaces, without WAL. Walks
+    /// the whole tree, so it may block for a while.
     pub fn data_bytes(&self) -> u64 {
         let all = bytes_below(&self.options().data_dir, DEEPEST);
         all.saturating_sub(bytes_below(&self.wal_directory(), DEEPEST))
     }
 
-    /// What a restore left about where the data came from.
+    /// The file in which a restore recorded the origin of the data, if there is one.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The file could not be read.
     pub fn restored_note(&self) -> Result<Option<String>, Error> {
         durable_file::read(&self.data_path(RESTORED_NOTE))
     }
 
-    /// The cluster knows it now.
+    /// Removes that file once the origin is recorded in the cluster state.
     ///
     /// # Errors
-    /// It cannot be removed.
+    /// The file could not be removed.
     pub fn forget_restored_note(&self) -> Result<(), Error> {
         durable_file::remove(&self.data_path(RESTORED_NOTE))
     }
 
-    /// Whoever archived before may have died with segments that nobody else has sent: everything whole
-    /// here is handed over again. Before the promotion, because its checkpoint gives old segments free
-    /// [hazards D13]. What is in the repository already is only compared.
+    /// Marks every complete WAL segment as ready for archiving again, because the previous primary
+    /// may have failed before archiving it. Must run before the promotion, whose checkpoint
+    /// recycles old segments. Segments already in the repository are only compared.
     ///
-    /// `newest` is the timeline of the WAL, which ends at `end`. The surprise: a standby marks the last
-    /// segment of a timeline it was led away from as done, too, and that one is not whole; and the segment
-    /// that ends exactly at `end` has no mark at all yet.
+    /// `newest` is the timeline of the WAL, which ends at `end`. The existing status files cannot
+    /// be trusted: a standby also marks the incomplete last segment of a timeline it has left as
+    /// done, and a segment that ends exactly at `end` has no status file yet.
     pub(super) fn archive_again(
         &self,
         newest: TimelineId,
@@ -151,18 +152,18 @@ impl Postgres {
         let history = durable_file::read(&wal.join(newest.history_file()))?;
         let lines = history.and_then(|text| parse_history(&text));
         let mut ends: BTreeMap<TimelineId, Lsn> = BTreeMap::from([(newest, end)]);
-        let left = lines.unwrap_or_default();
-        ends.extend(left.iter().map(|line| (line.parent, line.end)));
+        let ancestors = lines.unwrap_or_default();
+        ends.extend(ancestors.iter().map(|line| (line.parent, line.end)));
         let status = wal.join("archive_status");
         for name in names_in(&wal)? {
             let done = status.join(format!("{name}.done"));
             let ready = status.join(format!("{name}.ready"));
-            let is_whole = is_whole(&name, &ends, segment);
+            let is_complete = is_whole(&name, &ends, segment);
             let is_history = name.ends_with(".history") && done.exists();
-            // A number that nobody used must not look like a timeline in the archive.
+            // A placeholder history file must not appear in the archive as a real timeline.
             let is_placeholder = is_history
                 && durable_file::read(&wal.join(&name))?.is_none_or(|text| is_placeholder(&text));
-            if is_placeholder || !is_whole && !is_history || ready.exists() {
+            if is_placeholder || !is_complete && !is_history || ready.exists() {
                 continue;
             }
             let attempt = match done.exists() {
@@ -179,21 +180,21 @@ impl Postgres {
     }
 }
 
-/// What comes and goes while it is looked at does not count.
-fn bytes_below(folder: &Path, depth: u32) -> u64 {
+/// Ignores files that disappear during the walk.
+fn bytes_below(directory: &Path, depth: u32) -> u64 {
     let Some(below) = depth.checked_sub(1) else {
         return 0;
     };
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match std::fs::metadata(entry.path()) {
-        Ok(facts) if facts.is_dir() => bytes_below(&entry.path(), below),
-        Ok(facts) => facts.len(),
+        Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path(), below),
+        Ok(metadata) => metadata.len(),
         Err(_) => 0,
     });
     sizes.sum()
 }
 
-/// A segment of which every byte belongs to its timeline.
+/// Whether `name` is a segment that its timeline filled completely.
 fn is_whole(name: &str, ends: &BTreeMap<TimelineId, Lsn>, segment: u64) -> bool {
     let number = |from: usize| {
         let digits = name.get(from..from + 8)?;
@@ -209,10 +210,10 @@ fn is_whole(name: &str, ends: &BTreeMap<TimelineId, Lsn>, segment: u64) -> bool 
     timeline.is_ok_and(|timeline| ends.get(&timeline).is_some_and(|end| after <= end.0))
 }
 
-fn names_in(place: &Path) -> Result<Vec<String>, Error> {
-    let entries = std::fs::read_dir(place).map_err(|source| Error::File {
+fn names_in(path: &Path) -> Result<Vec<String>, Error> {
+    let entries = std::fs::read_dir(path).map_err(|source| Error::File {
         verb: "list",
-        path: place.to_owned(),
+        path: path.to_owned(),
         source,
     })?;
     let mut names: Vec<String> = entries
@@ -223,33 +224,33 @@ fn names_in(place: &Path) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-fn describe(place: &Path) -> Result<BaseBackup, Error> {
-    let bad = |why: &str| Error::BadCopy {
+fn describe(path: &Path) -> Result<BaseBackup, Error> {
+    let invalid = |why: &str| Error::BadCopy {
         why: format!("{MANIFEST}: {why}"),
     };
-    let text = durable_file::read(&place.join(MANIFEST))?.ok_or_else(|| bad("is missing"))?;
+    let text = durable_file::read(&path.join(MANIFEST))?.ok_or_else(|| invalid("is missing"))?;
     let document: serde_json::Value =
-        serde_json::from_str(&text).map_err(|error| bad(&error.to_string()))?;
-    // The surprise: PostgreSQL lists the newest timeline first.
+        serde_json::from_str(&text).map_err(|error| invalid(&error.to_string()))?;
+    // PostgreSQL lists the newest timeline first.
     let mut ranges = document["WAL-Ranges"]
         .as_array()
         .cloned()
         .unwrap_or_default();
     ranges.sort_by_key(|range| range["Timeline"].as_u64());
     let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
-        return Err(bad("names no WAL"));
+        return Err(invalid("lists no WAL ranges"));
     };
     let position = |range: &serde_json::Value, key: &str| {
         let text = range[key].as_str();
         text.and_then(|text| text.parse::<Lsn>().ok())
-            .ok_or_else(|| bad(&format!("has no {key}")))
+            .ok_or_else(|| invalid(&format!("has no {key}")))
     };
     let timeline = last["Timeline"]
         .as_u64()
-        .and_then(|it| u32::try_from(it).ok());
-    let files = names_in(place)?;
+        .and_then(|number| u32::try_from(number).ok());
+    let files = names_in(path)?;
     Ok(BaseBackup {
-        timeline: TimelineId(timeline.ok_or_else(|| bad("has no timeline"))?),
+        timeline: TimelineId(timeline.ok_or_else(|| invalid("has no timeline"))?),
         start: position(first, "Start-LSN")?,
         end: position(last, "End-LSN")?,
         files,
@@ -285,22 +286,22 @@ mod tests {
 
     #[test]
     fn positions_are_read_from_the_manifest() {
-        let place = tempfile::tempdir().expect("a directory");
+        let path = tempfile::tempdir().expect("temporary directory");
         let text = r#"{ "PostgreSQL-Backup-Manifest-Version": 1, "Files": [],
             "WAL-Ranges": [{ "Timeline": 3, "Start-LSN": "0/2000028", "End-LSN": "0/2000100" }] }"#;
-        std::fs::write(place.path().join(MANIFEST), text).expect("written");
-        let found = describe(place.path()).expect("described");
+        std::fs::write(path.path().join(MANIFEST), text).expect("written");
+        let found = describe(path.path()).expect("described");
         assert_eq!(found.timeline, TimelineId(3));
         assert_eq!((found.start, found.end), (Lsn(0x200_0028), Lsn(0x200_0100)));
-        // A standby that was led to another timeline while it was copied.
+        // A standby that switched timelines during the backup.
         let text = r#"{ "WAL-Ranges": [
             { "Timeline": 4, "Start-LSN": "0/2000090", "End-LSN": "0/2000200" },
             { "Timeline": 3, "Start-LSN": "0/2000028", "End-LSN": "0/2000090" }] }"#;
-        std::fs::write(place.path().join(MANIFEST), text).expect("written");
-        let found = describe(place.path()).expect("described");
+        std::fs::write(path.path().join(MANIFEST), text).expect("written");
+        let found = describe(path.path()).expect("described");
         assert_eq!(found.timeline, TimelineId(4));
         assert_eq!((found.start, found.end), (Lsn(0x200_0028), Lsn(0x200_0200)));
-        std::fs::write(place.path().join(MANIFEST), "{}").expect("written");
-        assert!(describe(place.path()).is_err());
+        std::fs::write(path.path().join(MANIFEST), "{}").expect("written");
+        assert!(describe(path.path()).is_err());
     }
 }

@@ -1,7 +1,7 @@
-//! pg_basebackup stands still while what it has copied waits to be stored.
+//! Pauses pg_basebackup while its output waits to be uploaded.
 //!
-//! It has no way to be told, so it is stopped by a signal. Only the process that copies: its child goes on to receive WAL,
-//! and would be given up by the server.
+//! pg_basebackup has no pause option, so it gets SIGSTOP. Only the parent process is stopped: its
+//! child streams WAL, and the server would drop that connection on a timeout.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::postgres::Postgres;
 use crate::postgres::processes::parent;
 
-/// Goes on when it is dropped.
+/// A process stopped with SIGSTOP. Dropping this resumes it.
 struct Held(Pid);
 
 impl Held {
@@ -31,42 +31,44 @@ impl Drop for Held {
 }
 
 impl Postgres {
-    /// Holds the copy into this folder of ours whenever `is_held` says so, until nobody can say it any more.
-    pub async fn pace_copy(&self, folder: &str, mut is_held: watch::Receiver<bool>) {
-        let place = self.spool(folder);
-        let mut held = None;
+    /// Pauses the backup into this spool directory while `is_paused` is true. Returns when the
+    /// sender is dropped.
+    pub async fn pace_copy(&self, directory: &str, mut is_paused: watch::Receiver<bool>) {
+        let path = self.spool(directory);
+        let mut paused = None;
         loop {
-            let is_wanted = *is_held.borrow_and_update();
-            held = match is_wanted {
+            let should_pause = *is_paused.borrow_and_update();
+            paused = match should_pause {
                 false => None,
-                true => held.or_else(|| copier(&place).map(Held::hold)),
+                true => paused.or_else(|| copier(&path).map(Held::hold)),
             };
-            if is_held.changed().await.is_err() {
+            if is_paused.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    /// Ends a copy into this folder that an earlier daemon has begun, and may have left standing still.
-    pub fn end_left_over_copy(&self, folder: &str) {
-        if let Some(pid) = copier(&self.spool(folder)) {
+    /// Kills a backup into this spool directory that an earlier daemon process started and may have
+    /// left paused.
+    pub fn end_left_over_copy(&self, directory: &str) {
+        if let Some(pid) = copier(&self.spool(directory)) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
 }
 
-/// The process that copies into this folder.
-fn copier(place: &Path) -> Option<i32> {
-    let wanted = format!("--pgdata={}", place.display());
-    let is_one = |pid: i32| {
+/// The pg_basebackup process that writes into `path`.
+fn copier(path: &Path) -> Option<i32> {
+    let wanted = format!("--pgdata={}", path.display());
+    let has_argument = |pid: i32| {
         let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let mut arguments = arguments.split(|byte| *byte == 0);
         arguments.any(|argument| argument == wanted.as_bytes())
     };
     let pids = fs::read_dir("/proc").ok()?.flatten();
     let mut pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    // Its child has the same arguments.
-    pids.find(|pid| is_one(*pid) && !parent(*pid).is_some_and(is_one))
+    // The WAL-streaming child has the same arguments.
+    pids.find(|pid| has_argument(*pid) && !parent(*pid).is_some_and(has_argument))
 }
 
 #[cfg(test)]
@@ -78,8 +80,8 @@ mod tests {
 
     #[test]
     fn the_parent_is_found_held_and_let_go() {
-        let place = Path::new("/nowhere/a copy of this test");
-        let argument = format!("--pgdata={}", place.display());
+        let path = Path::new("/nowhere/a copy of this test");
+        let argument = format!("--pgdata={}", path.display());
         let mut shell = Command::new("sh");
         // The second shell is a child with the same argument.
         shell.args([
@@ -89,20 +91,20 @@ mod tests {
             &argument,
         ]);
         let mut shell = shell.stdin(Stdio::piped()).spawn().expect("started");
-        let own = i32::try_from(shell.id()).expect("a pid");
-        // Its arguments can be read only moments after it has begun.
-        let found = std::iter::repeat_with(|| copier(place)).find_map(|found| found);
-        assert_eq!(found, Some(own));
-        let held = Held::hold(own);
-        while !is_frozen(own) {
+        let pid = i32::try_from(shell.id()).expect("a pid");
+        // The arguments appear in `/proc` shortly after the process starts.
+        let found = std::iter::repeat_with(|| copier(path)).find_map(|found| found);
+        assert_eq!(found, Some(pid));
+        let paused = Held::hold(pid);
+        while !is_frozen(pid) {
             std::thread::yield_now();
         }
-        drop(held);
-        while is_frozen(own) {
+        drop(paused);
+        while is_frozen(pid) {
             std::thread::yield_now();
         }
         drop(shell.stdin.take());
-        shell.wait().expect("it ends");
-        assert_eq!(copier(place), None);
+        shell.wait().expect("wait for the shell");
+        assert_eq!(copier(path), None);
     }
 }

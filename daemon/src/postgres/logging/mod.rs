@@ -1,7 +1,7 @@
-//! PostgreSQL's server log: where it is, what it says about a failure, and its rotation.
+//! PostgreSQL's server log: its location, the cause of a failure, and rotation.
 //!
-//! The guard redirects the server's stderr to one file. With `logging_collector`, the log moves to the
-//! files named in `current_logfiles` partway through startup. All functions here block.
+//! The guard redirects the server's stderr to one file. With `logging_collector`, the log moves to
+//! the files named in `current_logfiles` partway through startup. All functions here block.
 
 mod cause;
 mod entry;
@@ -74,7 +74,7 @@ impl Postgres {
     /// Whether [`LogMonitor`] can see the warnings of all sessions.
     ///
     /// # Errors
-    /// The server does not answer.
+    /// The server does not respond.
     pub async fn warnings_are_readable(&self) -> Result<bool, Error> {
         let session = self.session().await?;
         let row = session.query_one(self.limits().statement, WARNINGS_ARE_READABLE, &[]);

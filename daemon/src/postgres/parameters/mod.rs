@@ -1,4 +1,4 @@
-//! Checks parameters with the server's own parser before anything is applied (hazards L2).
+//! Validates parameters with PostgreSQL's own parser before they are applied.
 
 pub(super) mod conf_file;
 mod host;
@@ -16,23 +16,23 @@ pub(super) use start_check::blocking;
 pub use startable::LastPassed;
 
 impl Postgres {
-    /// Every problem with these parameters as this server would get them, with the member's own and the
-    /// defaults; empty means good.
+    /// Returns all problems with these parameters, merged with the member's own and the defaults.
+    /// Empty if they are valid.
     ///
-    /// The programs read them as a configuration file of a server that does not exist, so nothing
-    /// running is touched. Whether the host has enough memory is left to the next start.
+    /// `postgres` reads them from a scratch configuration file, so the running server is not
+    /// affected. Whether the host has enough memory is checked only at the next start.
     pub async fn validate_parameters(&self, inputs: &ConfigInputs) -> Result<Vec<String>, Error> {
         let mut problems = self.refuse_managed(inputs);
         if !problems.is_empty() {
             return Ok(problems);
         }
-        let _turn = self.inner.validating.lock().await;
+        let _lock = self.inner.validating.lock().await;
         let mut wanted = self.wanted_parameters(inputs);
-        // A file with unknown names is given up before any value is looked at: leave them out and
-        // read again, so that one answer holds everything.
+        // PostgreSQL rejects a file with unknown names before it checks any value. Remove them and
+        // retry, to report all problems at once.
         loop {
             let found = self.read_as_config(&wanted).await?;
-            let unknown: Vec<String> = found.iter().filter_map(|said| unknown_name(said)).collect();
+            let unknown: Vec<String> = found.iter().filter_map(|message| unknown_name(message)).collect();
             problems.extend(found);
             let before = wanted.len();
             wanted.retain(|name, _| !unknown.iter().any(|other| other.eq_ignore_ascii_case(name)));
@@ -45,37 +45,37 @@ impl Postgres {
         }
     }
 
-    /// The same for values of `map` that something else wins over here: they are not in force, and will be when that is
-    /// taken away.
+    /// Validates the values in `map` that are overridden on this member. They would take effect if
+    /// the override were removed.
     ///
     /// # Errors
-    /// The program that reads them cannot be run.
+    /// `postgres` could not be run.
     pub async fn validate_hidden(
         &self,
         inputs: &ConfigInputs,
         map: &BTreeMap<String, String>,
     ) -> Result<Vec<String>, Error> {
         let wanted = self.wanted_parameters(inputs);
-        let is_hidden = |(name, value): &(&String, &String)| {
+        let is_overridden = |(name, value): &(&String, &String)| {
             wanted.get(&name.to_ascii_lowercase()) != Some(*value)
         };
-        let hidden = map.iter().filter(is_hidden);
-        let hidden: Vec<_> = hidden
-            .map(|(it, value)| (it.clone(), value.clone()))
+        let overridden = map.iter().filter(is_overridden);
+        let overridden: Vec<_> = overridden
+            .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
-        if hidden.is_empty() {
+        if overridden.is_empty() {
             return Ok(Vec::new());
         }
-        let mut shown = inputs.clone();
-        shown.member_parameters.extend(hidden);
-        self.validate_parameters(&shown).await
+        let mut effective = inputs.clone();
+        effective.member_parameters.extend(overridden);
+        self.validate_parameters(&effective).await
     }
 
-    /// Which of these parameters only a start can change. Every server starts as a standby, so those of a role
-    /// never take effect.
+    /// Returns those of `names` that only a restart can change. Every server starts as a standby,
+    /// so role-specific values of these never take effect.
     ///
     /// # Errors
-    /// The server does not run.
+    /// The server is not running.
     pub async fn need_a_start(&self, names: &[String]) -> Result<Vec<String>, Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
@@ -83,18 +83,18 @@ impl Postgres {
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
-    /// What the server's parser says about a file with these parameters.
+    /// The errors that PostgreSQL's parser reports for a file with these parameters.
     async fn read_as_config(
         &self,
         wanted: &BTreeMap<String, String>,
     ) -> Result<Vec<String>, Error> {
-        let place = self.state_path("validate");
-        durable_file::make_directory(&place, self.owner())?;
-        let file = place.join("postgresql.conf");
+        let directory = self.state_path("validate");
+        durable_file::make_directory(&directory, self.owner())?;
+        let file = directory.join("postgresql.conf");
         let text = conf_file::render(wanted);
         durable_file::write(&file, text.as_bytes(), 0o600, self.owner())?;
         durable_file::write(
-            &place.join("postgresql.auto.conf"),
+            &directory.join("postgresql.auto.conf"),
             b"",
             0o600,
             self.owner(),
@@ -103,7 +103,7 @@ impl Postgres {
             "-C".to_owned(),
             "port".to_owned(),
             "-D".to_owned(),
-            place.display().to_string(),
+            directory.display().to_string(),
             "-c".to_owned(),
             format!("config_file={}", file.display()),
             "--log_destination=stderr".to_owned(),
@@ -118,17 +118,17 @@ impl Postgres {
 }
 
 /// The name in `unrecognized configuration parameter "x"`.
-fn unknown_name(said: &str) -> Option<String> {
-    let (_, rest) = said.split_once("unrecognized configuration parameter \"")?;
+fn unknown_name(message: &str) -> Option<String> {
+    let (_, rest) = message.split_once("unrecognized configuration parameter \"")?;
     rest.split('"').next().map(str::to_owned)
 }
 
-/// The sentence of a log line about a parameter, without time, process and file.
+/// The message of a log line about a parameter, without timestamp, PID and file name.
 fn problem(line: &str) -> Option<String> {
-    let (_, said) = line
+    let (_, message) = line
         .split_once("LOG:")
         .or_else(|| line.split_once("FATAL:"))?;
-    let said = said.trim();
-    let is_summary = said.starts_with("configuration file") && said.contains("contains errors");
-    (!is_summary).then(|| said.split(" in file \"").next().unwrap_or(said).to_owned())
+    let message = message.trim();
+    let is_summary = message.starts_with("configuration file") && message.contains("contains errors");
+    (!is_summary).then(|| message.split(" in file \"").next().unwrap_or(message).to_owned())
 }

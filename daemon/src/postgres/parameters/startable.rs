@@ -49,11 +49,11 @@ impl Postgres {
             return Ok(None);
         }
         last.0 = None;
-        let turn = self.inner.validating.lock().await;
+        let guard = self.inner.validating.lock().await;
         if let Some(problem) = check.start_problem().await? {
             return Ok(Some(problem));
         }
-        drop(turn);
+        drop(guard);
         let session = self.session().await?;
         let rows = session
             .query(self.limits().statement, sql::HBA_PROBLEMS, &[])

@@ -24,7 +24,7 @@ impl Postgres {
     /// Notes the error of a failed backup if it points at the data rather than the repository.
     pub fn report_backup_error(&self, error: &str) {
         let mut lines = error.lines();
-        if let Some(line) = lines.find(|line| READ_ERRORS.iter().any(|words| line.contains(words)))
+        if let Some(line) = lines.find(|line| READ_ERRORS.iter().any(|pattern| line.contains(pattern)))
         {
             *lock(&self.inner.backup_read_error) = Some(format!("a backup failed: {line}"));
         }
@@ -38,7 +38,7 @@ impl Postgres {
     /// Describes the latest checksum failure of the running server, if it came after `unix_ms`.
     ///
     /// # Errors
-    /// The server did not answer.
+    /// The server does not respond.
     pub async fn checksum_failure_after(&self, unix_ms: u64) -> Result<Option<String>, Error> {
         let query = async {
             let session = self.session().await?;

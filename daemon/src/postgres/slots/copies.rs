@@ -1,5 +1,8 @@
-//! Logical slots before PostgreSQL 17: a standby reads those of its primary when it starts. Which are wanted and which of
-//! them count is decided in the core; here it lies in a folder of the state directory, and outlives the daemon.
+//! Copies logical slots to standbys before PostgreSQL 17, by installing the primary's slot files
+//! when the standby starts.
+//!
+//! The core decides which copies are needed and which are usable. This module stages them in the
+//! state directory, where they survive a daemon restart.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,15 +15,16 @@ use tokio::time::{Instant, sleep};
 
 use super::super::{Error, Postgres, durable_file, sql};
 
-/// Below the state directory: slots to begin with, under their names.
+/// The subdirectory of the state directory with one file per staged slot.
 const FOLDER: &str = "logical-slots";
-/// The end of an empty file's name: the slot is here, and its consumer would miss something.
+/// The suffix of an empty marker file: the slot exists here, but its consumer would miss changes.
 const UNFINISHED: &str = ".unfinished";
-/// A session that was told to end is gone after this. Judgement: everybody waits for a promotion.
+/// How long to wait for a terminated session to release a slot. Short, because it delays a
+/// promotion.
 const USER_GONE: Duration = Duration::from_millis(500);
 
 impl Postgres {
-    /// A slot as it lies on disk. PostgreSQL replaces the file as a whole.
+    /// The slot's state file, in Base64. PostgreSQL replaces the file atomically.
     pub(in crate::postgres) fn state_of_slot(&self, name: &str) -> Option<String> {
         if self.copies_slots_itself() {
             return None;
@@ -33,33 +37,34 @@ impl Postgres {
         self.data_path("pg_replslot").join(name)
     }
 
-    /// What the next start begins with, and what a promotion drops: all of it, each time.
+    /// Replaces the staged slots: `to_install` at the next start, and `unfinished` to drop before a
+    /// promotion.
     ///
     /// # Errors
     /// A file could not be written.
     pub fn note_logical_slots(
         &self,
-        begins_with: &BTreeMap<String, String>,
+        to_install: &BTreeMap<String, String>,
         unfinished: &[String],
     ) -> Result<(), Error> {
-        let folder = self.state_path(FOLDER);
+        let directory = self.state_path(FOLDER);
         let unfinished = unfinished
             .iter()
             .map(|name| (format!("{name}{UNFINISHED}"), ""));
-        let begins_with = begins_with
+        let to_install = to_install
             .iter()
             .map(|(name, state)| (name.clone(), state.as_str()));
-        let wanted: BTreeMap<String, &str> = begins_with.chain(unfinished).collect();
-        let there = self.noted();
-        for name in there.iter().filter(|name| !wanted.contains_key(*name)) {
-            durable_file::remove(&folder.join(name))?;
+        let wanted: BTreeMap<String, &str> = to_install.chain(unfinished).collect();
+        let existing = self.noted();
+        for name in existing.iter().filter(|name| !wanted.contains_key(*name)) {
+            durable_file::remove(&directory.join(name))?;
         }
         if wanted.is_empty() {
             return Ok(());
         }
-        durable_file::make_directory(&folder, self.owner())?;
+        durable_file::make_directory(&directory, self.owner())?;
         for (name, text) in wanted {
-            let path = folder.join(name);
+            let path = directory.join(name);
             if durable_file::read(&path)?.as_deref() != Some(text) {
                 durable_file::write(&path, text.as_bytes(), 0o600, self.owner())?;
             }
@@ -75,63 +80,64 @@ impl Postgres {
         names.collect()
     }
 
-    /// Slots that wait for a start.
+    /// The staged slots, as changes that wait for a restart.
     pub(in crate::postgres) fn slots_to_begin_with(&self) -> Vec<PendingRestart> {
         let mut waiting = self.noted();
         waiting.retain(|name| !name.ends_with(UNFINISHED));
         waiting.sort();
         let waiting = waiting.into_iter().map(|name| PendingRestart {
             name: format!("slots.{name}"),
-            from: "not here".to_owned(),
-            to: "as on the primary".to_owned(),
+            from: "missing".to_owned(),
+            to: "copied from the primary".to_owned(),
             is_held: false,
         });
         waiting.collect()
     }
 
-    /// Puts them where the server that is about to start reads them. One that is there already stays.
+    /// Installs the staged slots in `pg_replslot` before a start. Existing slots are kept.
     pub(in crate::postgres) fn place_logical_slots(&self) -> Result<(), Error> {
         let parameters = self.user_parameters(&self.inputs());
-        for waiting in self.noted() {
-            let folder = self.slot_folder(&waiting);
-            if waiting.ends_with(UNFINISHED) || folder.exists() {
+        for name in self.noted() {
+            let directory = self.slot_folder(&name);
+            if name.ends_with(UNFINISHED) || directory.exists() {
                 continue;
             }
-            // A server with another `wal_level` would not start with it.
+            // With a lower `wal_level`, the slot would prevent the server from starting.
             if self.cannot_decode_with(&parameters).is_some() {
                 return Ok(());
             }
-            let kept = self.state_path(FOLDER).join(&waiting);
-            let text = durable_file::read(&kept)?.unwrap_or_default();
+            let staged_file = self.state_path(FOLDER).join(&name);
+            let text = durable_file::read(&staged_file)?.unwrap_or_default();
             let Ok(state) = BASE64_STANDARD.decode(text) else {
                 continue;
             };
-            let mark = self
+            let marker = self
                 .state_path(FOLDER)
-                .join(format!("{waiting}{UNFINISHED}"));
-            durable_file::write(&mark, b"", 0o600, self.owner())?;
-            // PostgreSQL does not start with a slot's folder that has no state in it, and removes such a one as this.
-            let unready = self.slot_folder(&format!("{waiting}.tmp"));
-            durable_file::make_directory(&unready, self.owner())?;
-            durable_file::write(&unready.join("state"), &state, 0o600, self.owner())?;
-            let placed = std::fs::rename(&unready, &folder)
+                .join(format!("{name}{UNFINISHED}"));
+            durable_file::write(&marker, b"", 0o600, self.owner())?;
+            // A slot directory without a state file prevents startup, but PostgreSQL removes one
+            // whose name ends in `.tmp`.
+            let temporary = self.slot_folder(&format!("{name}.tmp"));
+            durable_file::make_directory(&temporary, self.owner())?;
+            durable_file::write(&temporary.join("state"), &state, 0o600, self.owner())?;
+            let renamed = std::fs::rename(&temporary, &directory)
                 .and_then(|()| durable_file::sync_directory(&self.data_path("pg_replslot")));
-            placed.map_err(|source| Error::File {
-                verb: "place",
-                path: folder,
+            renamed.map_err(|source| Error::File {
+                verb: "install",
+                path: directory,
                 source,
             })?;
-            durable_file::remove(&kept)?;
-            tracing::info!(slot = waiting, "begins with the primary's logical slot");
+            durable_file::remove(&staged_file)?;
+            tracing::info!(slot = name, "installed a copy of the primary's logical slot");
         }
         Ok(())
     }
 
-    /// Before a promotion: a consumer that finds no slot learns that it has to begin anew; one that finds such a slot
-    /// does not.
+    /// Drops incomplete slot copies before a promotion. A consumer notices a missing slot and
+    /// resynchronizes, but would silently miss changes with an incomplete one.
     ///
     /// # Errors
-    /// The server does not drop them.
+    /// The server could not drop a slot.
     pub async fn drop_unfinished_slots(&self) -> Result<(), Error> {
         let noted = self.noted();
         for name in noted
@@ -140,18 +146,20 @@ impl Postgres {
         {
             tracing::warn!(
                 slot = name,
-                "is dropped before the promotion: its consumer would miss changes"
+                "dropping incomplete logical slot before the promotion: its consumer would \
+                 miss changes"
             );
             self.drop_used_slot(name).await?;
         }
         Ok(())
     }
 
-    /// Its only user is clusterd, which may be moving it along: that session ends first.
+    /// Terminates the slot's user first. That can only be clusterd, which may be advancing the
+    /// slot.
     async fn drop_used_slot(&self, name: &str) -> Result<(), Error> {
         let session = self.session().await?;
         let limit = self.limits().statement;
-        let given_up = Instant::now() + USER_GONE;
+        let deadline = Instant::now() + USER_GONE;
         loop {
             session
                 .query(limit, sql::END_USER_OF_SLOT, &[&name])
@@ -160,7 +168,7 @@ impl Postgres {
                 .query(limit, sql::DROP_SLOT_IF_THERE, &[&name])
                 .await;
             match dropped {
-                Err(_) if Instant::now() < given_up => sleep(USER_GONE / 50).await,
+                Err(_) if Instant::now() < deadline => sleep(USER_GONE / 50).await,
                 other => return other.map(drop),
             }
         }

@@ -1,8 +1,8 @@
-//! Replication slots. Those of the members: wanted against found; of the others single steps that somebody else
-//! decides.
+//! Replication slots: reconciles the members' slots, and executes the steps that the core decides
+//! for permanent slots.
 //!
-//! Every member that may be promoted has a slot for every other one, and moves it along as the
-//! primary's view of that member moves, so that a failover strands nobody (hazards D20).
+//! Every promotable member keeps a slot for each other member and advances it to the position that
+//! the primary sees, so that no standby lacks WAL after a failover.
 
 mod copies;
 
@@ -17,8 +17,8 @@ use super::options::ConfigInputs;
 use super::session::Text;
 use super::{Error, Postgres, sql};
 
-/// A logical slot begins where no transaction is open that was there when it was asked for. Judgement: longer
-/// ones are rare, and it is tried again.
+/// Creating a logical slot waits for all running transactions. Longer ones are rare, and creation
+/// is retried.
 const LOGICAL_LIMIT: Duration = Duration::from_secs(60);
 
 /// A slot that should exist.
@@ -26,15 +26,17 @@ const LOGICAL_LIMIT: Duration = Duration::from_secs(60);
 pub struct WantedSlot {
     /// Its name; see `MemberName::slot_name`.
     pub name: String,
-    /// How far its user has come, when known; a slot in use is moved by its user only.
+    /// The position that its member has reached, if known. An active slot is advanced only by its
+    /// consumer.
     pub reached: Option<Lsn>,
 }
 
 impl Postgres {
-    /// Creates the slots that are missing, drops ours that nobody wants, moves idle ones along.
+    /// Creates missing member slots, drops obsolete ones and advances idle ones.
     pub async fn apply_slots(&self, wanted: &[WantedSlot]) -> Result<(), Error> {
-        // The loop and its chores both come here; two would make the same slot.
-        let _turn = self.inner.slots.lock().await;
+        // The member loop and the background tasks both call this, and could create the same slot
+        // twice.
+        let _lock = self.inner.slots.lock().await;
         let limit = self.limits().statement;
         let session = self.session().await?;
         let mut found = Vec::new();
@@ -44,8 +46,9 @@ impl Postgres {
                 .get::<_, Option<i64>>("restart")
                 .and_then(|v| u64::try_from(v).ok());
             let status: Option<String> = row.get("wal_status");
-            // A lost slot keeps nothing and can never be used again; one that keeps rows on a standby for somebody
-            // who followed it as a primary keeps them on the primary, too, and for ever. Both are made anew.
+            // Two kinds of slots are recreated. A lost slot can never be used again. An idle slot
+            // on a standby that still has an xmin from its time as primary would hold back vacuum
+            // on the primary forever.
             let is_lost = status.as_deref() == Some("lost") || row.get("holds_rows");
             found.push((
                 name,
@@ -83,10 +86,10 @@ impl Postgres {
         Ok(())
     }
 
-    /// Every slot but those of sessions.
+    /// All slots except the temporary ones of sessions.
     ///
     /// # Errors
-    /// The server does not answer.
+    /// The server does not respond.
     pub async fn found_slots(&self) -> Result<Vec<FoundSlot>, Error> {
         let session = self.session().await?;
         let rows = session
@@ -116,7 +119,7 @@ impl Postgres {
                 },
             }
         });
-        // A copy is a temporary slot until it is whole.
+        // A synchronized copy is a temporary slot until it is complete.
         Ok(found
             .filter(|slot: &FoundSlot| slot.is_copy || !slot.is_unfinished)
             // A logical slot has no confirmed position while it is being created, which may still fail.
@@ -126,13 +129,13 @@ impl Postgres {
             .collect())
     }
 
-    /// Carries out one step.
+    /// Executes one step.
     ///
     /// # Errors
-    /// The server refuses it; its words are worth telling.
+    /// The server's error message, suitable for the operator.
     pub async fn take_slot_step(&self, step: &SlotStep) -> Result<(), String> {
         let limit = self.limits().statement;
-        let done = async {
+        let result = async {
             match step {
                 SlotStep::Create(name, PermanentSlot::Logical { database, plugin }) => {
                     let session = self.connect_to(database, LOGICAL_LIMIT).await?;
@@ -166,10 +169,11 @@ impl Postgres {
                 }
             }
         };
-        done.await.map(drop).map_err(|error: Error| error.said())
+        result.await.map(drop).map_err(|error: Error| error.said())
     }
 
-    /// Why this server can make no logical slot that survives a failover; by what it is to have.
+    /// Why a server configured with `wanted` cannot have logical slots that survive a failover, if
+    /// it cannot.
     pub fn cannot_decode(&self, wanted: &ConfigInputs) -> Option<String> {
         self.cannot_decode_with(&self.wanted_parameters(wanted))
     }
@@ -178,29 +182,29 @@ impl Postgres {
         &self,
         parameters: &BTreeMap<String, String>,
     ) -> Option<String> {
-        let is = |name: &str| parameters.get(name).map(String::as_str);
-        if is("wal_level") != Some("logical") {
-            let text = "needs wal_level = logical (parameters.wal_level=logical, then `clusterctl restart \
-                        --pending`)";
+        let value_of = |name: &str| parameters.get(name).map(String::as_str);
+        if value_of("wal_level") != Some("logical") {
+            let text = "requires wal_level = logical (set parameters.wal_level=logical, then run \
+             `clusterctl restart --pending`)";
             return Some(text.to_owned());
         }
-        let has_feedback = is("hot_standby_feedback").is_some_and(is_on);
-        (!has_feedback).then(|| "needs hot_standby_feedback = on".to_owned())
+        let has_feedback = value_of("hot_standby_feedback").is_some_and(is_on);
+        (!has_feedback).then(|| "requires hot_standby_feedback = on".to_owned())
     }
 
-    /// Whether a standby that starts now copies the primary's logical slots.
+    /// Whether PostgreSQL's slot synchronization is enabled for a standby that starts now.
     pub(super) fn copies_logical_slots(&self) -> bool {
         let parameters = self.user_parameters(&self.inputs());
         self.copies_slots_itself() && self.cannot_decode_with(&parameters).is_none()
     }
 
-    /// Whether PostgreSQL does that, or clusterd has to.
+    /// Whether PostgreSQL can synchronize logical slots itself. Otherwise clusterd copies them.
     pub fn copies_slots_itself(&self) -> bool {
         self.major().has_failover_slots()
     }
 }
 
-/// As PostgreSQL reads a switch.
+/// Parses a Boolean parameter value.
 fn is_on(value: &str) -> bool {
     let value = value.trim().to_ascii_lowercase();
     ["on", "true", "yes", "1"].contains(&value.as_str())

@@ -1,8 +1,9 @@
-//! Looks at the server: SQL when it answers, files and processes otherwise. Changes nothing.
+//! Observes the server without changing it: with SQL if it responds, otherwise from its files and
+//! processes.
 //!
-//! `observe` never takes longer than about a second. The surprises are all in the proof that
-//! recovery has reached the end of its WAL: a restarted standby under-reports for a while
-//! (hazards B3 to B5, X1), so a position counts only with that proof.
+//! [`Postgres::observe`] takes at most about a second. A restarted standby reports too low a
+//! position for a while, so a position counts as its end of WAL only once recovery is shown to have
+//! reached it.
 
 mod rows;
 mod without_sql;
@@ -20,50 +21,54 @@ use super::data_dir::DataDirKind;
 use super::supervisor::ServerProcess;
 use super::{Error, Postgres, lock, sql};
 
-/// Looking at files, the control file included.
+/// The timeout for reading files, including the control file.
 const FILES_LIMIT: Duration = Duration::from_secs(1);
 
-/// What one look remembers for the next.
+/// State carried from one observation to the next.
 #[derive(Default)]
 pub(super) struct Observer {
-    /// Postmaster, moment and role of the last answer.
+    /// The postmaster PID and time of the last response, and whether it was a primary.
     last_answer: Option<(i32, Instant, bool)>,
-    /// Since when the server has been pointed at this upstream without streaming.
+    /// The `primary_conninfo` with which the server is not streaming, and since when.
     unattached: Option<(String, Instant)>,
-    /// The receiver that called itself streaming in the last look.
+    /// The receiver that reported `streaming` in the last observation.
     streamed: Option<i32>,
-    /// How far replay was when the archive was asked last for what comes next, and since when.
+    /// The replay position while `restore_command` is set, and since when it has been unchanged.
     archive: Option<(Lsn, Instant)>,
-    /// Postmaster, replay position: the last look saw the retry wait here.
+    /// The postmaster PID and replay position, if the last observation saw the startup process
+    /// waiting to retry.
     retry_seen: Option<(i32, Lsn)>,
-    /// Postmaster and replay position of a pause, and whether a parameter is the reason.
+    /// The postmaster PID and replay position of a pause, and whether too low a parameter caused
+    /// it.
     paused_short: Option<((i32, Lsn), bool)>,
-    /// No new session before this moment: a hung server must not collect backends.
+    /// No new session is opened before this time, so that a hung server does not accumulate
+    /// backends.
     reconnect_after: Option<Instant>,
-    /// Where each timeline began.
+    /// The fork LSN of each timeline.
     forks: Vec<(TimelineId, Lsn)>,
-    /// Bytes of a WAL segment.
+    /// The WAL segment size in bytes.
     pub(super) segment_bytes: Option<u64>,
-    /// Where the oldest WAL that is kept begins, and when that was looked up.
+    /// The start of the oldest retained WAL, and when it was determined.
     pub(super) oldest_wal: Option<(Lsn, Instant)>,
-    /// Postmaster and position at which a detached standby stands short of its end, and since when.
+    /// The postmaster PID and position at which a detached standby is stuck before its end of WAL,
+    /// and since when.
     stalled: Option<((i32, Lsn), Instant)>,
     /// For observations without SQL.
     evidence: Evidence,
 }
 
 impl Observer {
-    /// How long the standby has been pointed at `conninfo` without streaming.
+    /// How long the standby has been configured with `conninfo` without streaming.
     fn unattached_for_ms(&mut self, conninfo: &str, receiver: Option<&Receiver>) -> Option<u64> {
-        // A receiver calls itself streaming before it has connected, and one that is refused is followed by the next: only
-        // what is still there in the next look ends the waiting.
-        let streams = receiver.filter(|it| it.is_streaming);
-        let streams = streams.map(|it| it.pid);
-        let lasts = streams.is_some() && self.streamed == streams;
-        self.streamed = streams;
+        // A receiver reports `streaming` before it has connected, and a rejected one is replaced by
+        // another. Only a receiver seen in two consecutive observations counts.
+        let streaming = receiver.filter(|receiver| receiver.is_streaming);
+        let streaming = streaming.map(|receiver| receiver.pid);
+        let is_stable = streaming.is_some() && self.streamed == streaming;
+        self.streamed = streaming;
         self.unattached = match self.unattached.take() {
-            _ if lasts || conninfo.is_empty() => None,
-            None if streams.is_some() => None,
+            _ if is_stable || conninfo.is_empty() => None,
+            None if streaming.is_some() => None,
             Some((to, since)) if to == conninfo => Some((to, since)),
             Some(_) | None => Some((conninfo.to_owned(), Instant::now())),
         };
@@ -90,7 +95,7 @@ fn unchanged_for<T: PartialEq>(
 }
 
 impl Postgres {
-    /// What this member's PostgreSQL is right now.
+    /// The current status of this member's PostgreSQL server.
     pub async fn observe(&self) -> PostgresStatus {
         let process = self.process_within(self.limits().connect).await;
         self.observe_process(process).await.0
@@ -121,7 +126,7 @@ impl Postgres {
                 match timeout(FILES_LIMIT, self.observe_stopped(&mut observer)).await {
                     Ok(status) => status,
                     Err(_) => PostgresStatus::Unknown {
-                        why: format!("the data directory did not answer within {FILES_LIMIT:?}"),
+                        why: format!("could not read the data directory within {FILES_LIMIT:?}"),
                     },
                 }
             }
@@ -173,13 +178,13 @@ impl Postgres {
         observer.last_answer = None;
         observer.evidence = Evidence::default();
         observer.retry_seen = None;
-        let looked = self.on_disk(|it| {
-            let is_copy = it.data_path("backup_label").is_file();
-            let signs = (it.has_standby_signal(), is_copy, it.rewound());
-            (it.kind_by_files(), signs, it.known_control_data().ok())
+        let inspection = self.on_disk(|postgres| {
+            let is_copy = postgres.data_path("backup_label").is_file();
+            let flags = (postgres.has_standby_signal(), is_copy, postgres.rewound());
+            (postgres.kind_by_files(), flags, postgres.known_control_data().ok())
         });
-        let (kind, (has_signal, is_copy, rewound), known) = match looked.await {
-            Ok((Ok(kind), signs, known)) => (kind, signs, known),
+        let (kind, (has_signal, is_copy, rewound), cached) = match inspection.await {
+            Ok((Ok(kind), flags, cached)) => (kind, flags, cached),
             Ok((Err(error), ..)) | Err(error) => {
                 return PostgresStatus::Unknown {
                     why: error.to_string(),
@@ -201,13 +206,13 @@ impl Postgres {
         }
         let found = |control: &ControlData| match rewound {
             Some(rewound) if rewound.is_unfinished(control) => PostgresStatus::Unusable {
-                why: "it was rewound, and stopped before it was consistent".to_owned(),
+                why: "the server was stopped after a rewind, before it reached a consistent state".to_owned(),
                 clone_would_cure: true,
             },
             Some(_) | None => PostgresStatus::Stopped(control.stopped(has_signal, is_copy)),
         };
-        let control = match known {
-            Some(known) => Ok(known),
+        let control = match cached {
+            Some(cached) => Ok(cached),
             None => self.control_data().await,
         };
         match (self.kind_by_control(&control), control) {
@@ -232,10 +237,11 @@ impl Postgres {
         }
     }
 
-    /// Looks at files on a thread that may hang with its disk, one at a time.
+    /// Runs `read` on a blocking thread, with a timeout. Only one runs at a time, because it may
+    /// hang on the disk.
     pub(super) async fn on_disk<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Postgres) -> T + Send + 'static,
+        read: impl FnOnce(&Postgres) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let failed = |why: &str| Error::Probe {
             what: "files",
@@ -243,18 +249,18 @@ impl Postgres {
         };
         let busy = std::sync::Arc::clone(&self.inner.probes.files);
         if busy.swap(true, Ordering::AcqRel) {
-            return Err(failed("an earlier look has not come back"));
+            return Err(failed("an earlier read has not completed"));
         }
         let postgres = self.clone();
         let thread = tokio::task::spawn_blocking(move || {
-            let seen = look(&postgres);
+            let result = read(&postgres);
             busy.store(false, Ordering::Release);
-            seen
+            result
         });
         match timeout(FILES_LIMIT, thread).await {
-            Ok(Ok(seen)) => Ok(seen),
-            Ok(Err(_)) => Err(failed("the look was given up")),
-            Err(_) => Err(failed("the disk did not answer in time")),
+            Ok(Ok(result)) => Ok(result),
+            Ok(Err(_)) => Err(failed("the read was aborted")),
+            Err(_) => Err(failed("the disk did not respond in time")),
         }
     }
 
@@ -274,23 +280,24 @@ impl Postgres {
         }
         let limit = self.limits().observe;
         let session = self.session().await?;
-        // The walsenders first, our own flush afterwards: a sender that is ahead then really is
-        // ahead (DESIGN section 7, hazards X28). Both are sent at once; the server answers in order.
-        let ask_both = async || {
+        // Read the walsenders before our own flush LSN, so that a walsender that appears ahead
+        // really is (`docs/internals/design.md`, section 7). The queries are pipelined and run in
+        // order.
+        let query_both = async || {
             tokio::try_join!(
                 biased;
                 session.query(limit, sql::SENDERS, &[]),
                 session.query_one(limit, sql::OBSERVE, &[]),
             )
         };
-        let was_standby = matches!(observer.last_answer, Some((asked, _, false)) if asked == pid);
+        let was_standby = matches!(observer.last_answer, Some((answered_pid, _, false)) if answered_pid == pid);
         let (senders, row) = match was_standby {
-            // Nobody asks for a standby's own; one that was promoted since is asked again.
+            // A standby's walsenders are not needed. Query again if it has been promoted since.
             true => match session.query_one(limit, sql::OBSERVE, &[]).await? {
                 row if row.get("recovering") => (Vec::new(), row),
-                _ => ask_both().await?,
+                _ => query_both().await?,
             },
-            false => ask_both().await?,
+            false => query_both().await?,
         };
         let recovering: bool = row.get("recovering");
         if recovering {
@@ -298,7 +305,7 @@ impl Postgres {
             return self.standby(observer, pid, &row).await;
         }
         observer.retry_seen = None;
-        // A primary whose files are gone has not answered, whatever its session says.
+        // A primary whose files are gone does not count as responding, even if its session works.
         let status = self.primary(observer, &row, &senders).await?;
         self.note_running(observer, pid, true).await?;
         Ok(status)
@@ -314,7 +321,7 @@ impl Postgres {
         observer.last_answer = Some((pid, Instant::now(), is_primary));
         observer.reconnect_after = None;
         if self.is_on_trial() {
-            self.on_disk(|it| it.note_answer()).await??;
+            self.on_disk(|postgres| postgres.note_answer()).await??;
         }
         if self.has_rewind_note() {
             self.on_disk(Postgres::forget_rewind).await??;

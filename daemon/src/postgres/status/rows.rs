@@ -26,7 +26,7 @@ impl Postgres {
         let received = lsn(row, "received");
         let receiver = receiver(row, pid);
         let conninfo: String = row.get("conninfo");
-        let named: String = row.get("follows");
+        let archive_upstream: String = row.get("follows");
         let wait: Option<String> = row.get("startup_wait");
         let retries = wait
             .as_deref()
@@ -34,7 +34,7 @@ impl Postgres {
         let seen_twice = retries && observer.retry_seen == Some((pid, replayed));
         observer.retry_seen = retries.then_some((pid, replayed));
         let caught_up = received.is_some_and(|received| replayed >= received);
-        let sealed = receiver.is_none() && conninfo.is_empty() && named.is_empty();
+        let sealed = receiver.is_none() && conninfo.is_empty() && archive_upstream.is_empty();
         let end = received.unwrap_or(Lsn::ZERO).max(replayed);
         let timeline = self
             .recovery_timeline(observer, receiver.as_ref(), end)
@@ -42,8 +42,8 @@ impl Postgres {
         let at_end_of_wal =
             caught_up || (sealed && (seen_twice || mutants::is_on(Mutant::EndNotProven)));
         let replay_paused = row.get::<_, Option<bool>>("paused").unwrap_or(false);
-        let stands_at = (sealed && !at_end_of_wal && !retries).then_some((pid, replayed));
-        let is_stalled = unchanged_for(&mut observer.stalled, stands_at) >= Some(STALLED_AFTER)
+        let stuck_at = (sealed && !at_end_of_wal && !retries).then_some((pid, replayed));
+        let is_stalled = unchanged_for(&mut observer.stalled, stuck_at) >= Some(STALLED_AFTER)
             && processes::startup(pid)
                 .is_some_and(|startup| startup.replay == processes::Replay::Blocked);
         let is_held = replay_paused
@@ -55,7 +55,7 @@ impl Postgres {
             || is_in_conflict(row)
             || is_stalled;
         let delay: Option<i64> = row.get("delay");
-        let replay_delay_ms = if caught_up && named.is_empty() {
+        let replay_delay_ms = if caught_up && archive_upstream.is_empty() {
             delay.map(|_| 0)
         } else {
             delay.map(unsigned)
@@ -76,28 +76,28 @@ impl Postgres {
                 .archive_silent_for_ms(row.get("asks_archive"), replayed),
             has_frozen_receiver: receiver
                 .as_ref()
-                .is_some_and(|it| processes::is_frozen(it.pid)),
+                .is_some_and(|receiver| processes::is_frozen(receiver.pid)),
             receiver,
             at_end_of_wal,
-            follows: follows(&conninfo).or_else(|| follows(&named)),
-            lives_on_archive: !named.is_empty(),
+            follows: follows(&conninfo).or_else(|| follows(&archive_upstream)),
+            lives_on_archive: !archive_upstream.is_empty(),
             started_unix_ms: unsigned(row.get("started")),
         }))
     }
 
-    /// Asked once for each place where replay stands still.
+    /// Whether too low a parameter paused replay. Checked once per pause position.
     async fn is_paused_short(
         &self,
         observer: &mut Observer,
-        place: (i32, Lsn),
+        position: (i32, Lsn),
     ) -> Result<bool, Error> {
         if let Some((known, answer)) = observer.paused_short
-            && known == place
+            && known == position
         {
             return Ok(answer);
         }
         let answer = self.has_too_little().await?;
-        observer.paused_short = Some((place, answer));
+        observer.paused_short = Some((position, answer));
         Ok(answer)
     }
 
@@ -125,7 +125,7 @@ impl Postgres {
             }
         };
         let found = self
-            .on_disk(move |it| it.timeline_on_disk(end, segment_bytes))
+            .on_disk(move |postgres| postgres.timeline_on_disk(end, segment_bytes))
             .await?;
         if let Some(timeline) = found {
             return Ok(timeline);
@@ -141,8 +141,8 @@ impl Postgres {
         if let Some((_, fork)) = observer.forks.iter().find(|(known, _)| *known == timeline) {
             return Ok(Some(*fork));
         }
-        let fork = self.on_disk(move |it| it.fork_of(timeline)).await??;
-        // A placeholder must not be remembered as a fork.
+        let fork = self.on_disk(move |postgres| postgres.fork_of(timeline)).await??;
+        // Do not cache the fork of a placeholder history file.
         if let Some(fork) = fork.filter(|fork| *fork != Lsn::ZERO) {
             observer.forks.push((timeline, fork));
         }

@@ -112,7 +112,7 @@ impl Scan {
         match self.task.try_join_next() {
             Some(Ok(Ok(end))) => self.end = Some(end),
             Some(Ok(Err(error))) => {
-                tracing::warn!(%error, "the end of WAL is unknown");
+                tracing::warn!(%error, "could not determine the end of WAL");
                 self.failed_at = Some(Instant::now());
             }
             Some(Err(_panic)) => self.failed_at = Some(Instant::now()),
@@ -211,15 +211,15 @@ impl Postgres {
             scan.is_replayed |= startup.replay == Replay::WaitsForWal;
         }
         // WAL that ends before a position that was already replayed has no trustworthy end.
-        let least = control
+        let lower_bound = control
             .min_recovery_end
             .max(control.checkpoint)
             .max(evidence.reached);
         let on_disk = scan
             .end
-            .filter(|(_, end)| *end >= least && *end > control.checkpoint);
+            .filter(|(_, end)| *end >= lower_bound && *end > control.checkpoint);
         let replayed_end = on_disk.filter(|_| scan.is_replayed);
-        evidence.is_consistent |= on_disk.is_some() || received >= Some(least);
+        evidence.is_consistent |= on_disk.is_some() || received >= Some(lower_bound);
         if !evidence.is_consistent {
             return Ok(None);
         }
@@ -227,8 +227,8 @@ impl Postgres {
         let (timeline, replayed) = match replayed_end {
             Some(end) => end,
             None => {
-                let end = received.unwrap_or(least).max(least);
-                (self.recovery_timeline(observer, None, end).await?, least)
+                let end = received.unwrap_or(lower_bound).max(lower_bound);
+                (self.recovery_timeline(observer, None, end).await?, lower_bound)
             }
         };
         let receiver = receiver.map(|pid| Receiver {
