@@ -1,4 +1,4 @@
-//! A standby that gets its WAL from the archive alone, where its tag asks for that and there is an archive to read.
+//! Standbys tagged `nostream`, which restore WAL from the archive instead of streaming.
 
 use crate::model::postgres::Standby;
 use crate::model::view::MemberView;
@@ -7,7 +7,8 @@ use crate::model::{Reign, archive_only};
 use super::member::{Action, MemberVerdict, WalFrom, act, idle};
 use super::reason::Reason;
 
-/// Whether this member is to be one now. One that a commit waits for streams until the leader has let it go.
+/// Whether this member should use the archive only. A synchronous standby keeps streaming until the
+/// leader has removed it from the sync quorum.
 pub fn is_wanted(view: &MemberView) -> bool {
     archive_only::is_asked_for(&view.state.tags_of(view.me))
         && view.health.reads_archive()
@@ -15,7 +16,7 @@ pub fn is_wanted(view: &MemberView) -> bool {
         && view.state.is_spared(view.me)
 }
 
-/// Attached to the archive, and to nothing else.
+/// Attaches to the archive only, if this member should.
 pub fn attach(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     let action = || Action::Attach {
         to: reign.holder.clone(),
@@ -25,7 +26,8 @@ pub fn attach(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     is_wanted(view).then(|| act(action(), Reason::LivesOnArchive))
 }
 
-/// What a standby that follows `reign` does when its tag and what it does differ, or agree on the archive.
+/// Switches a following standby between streaming and archive-only mode to match its tag. `None` if
+/// it should stream and already does.
 pub fn change(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<MemberVerdict> {
     match standby.lives_on_archive {
         true if is_wanted(view) => Some(idle(Reason::LivesOnArchive)),

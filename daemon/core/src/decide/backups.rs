@@ -1,5 +1,6 @@
-//! Rule: what a schedule asks for (a backup, a verification, a pruning) is done, by one member that the leader names.
-//! One that was missed (nobody led, nobody could) is made up for once, as soon as somebody can.
+//! Leader rule: assigns scheduled backup, verification and pruning jobs to members.
+//!
+//! A missed job (no leader, or no eligible member) runs once as soon as possible.
 
 use std::time::Duration;
 
@@ -12,19 +13,19 @@ use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 use super::snapshots::{SILENCE_LIMIT, copying_costs};
 
-/// After a failure it is tried again no earlier. Judgement: long enough for a restart or a failover to be over.
+/// Minimum delay before a failed job is retried; long enough for a restart or failover to finish.
 pub const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// Begins what is due, and gives up what is at somebody's who is gone. One of a kind at a time; one that waits does not
-/// hold up the others.
+/// Starts jobs that are due and fails jobs whose member is unreachable. One job of each kind runs
+/// at a time, and a waiting job does not block the other kinds.
 pub fn scheduled(view: &ClusterView) -> Verdict {
-    let mut waits = Verdict::Pass;
+    let mut waiting = Verdict::Pass;
     for kind in RunKind::ALL {
         match of_kind(view, kind) {
             Verdict::Pass => {}
-            Verdict::Wait(why) => {
-                if waits == Verdict::Pass {
-                    waits = Verdict::Wait(why);
+            Verdict::Wait(cause) => {
+                if waiting == Verdict::Pass {
+                    waiting = Verdict::Wait(cause);
                 }
             }
             found @ (Verdict::Propose(..) | Verdict::Voters(..) | Verdict::Elect(..)) => {
@@ -32,17 +33,17 @@ pub fn scheduled(view: &ClusterView) -> Verdict {
             }
         }
     }
-    waits
+    waiting
 }
 
 fn of_kind(view: &ClusterView, kind: RunKind) -> Verdict {
     if let Some(run) = view.state.open_run(kind) {
         return watch(view, run);
     }
-    let is_open = view.state.followable().is_some_and(|it| it.is_activated);
-    // A new leader has heard itself and not yet the others: it would name itself.
-    let has_heard = view.leading_for >= view.fresh_within();
-    if view.state.pause.is_some() || !is_open || !has_heard {
+    let is_open = view.state.followable().is_some_and(|reign| reign.is_activated);
+    // A new leader has only its own report at first and would always choose itself.
+    let has_all_reports = view.leading_for >= view.fresh_within();
+    if view.state.pause.is_some() || !is_open || !has_all_reports {
         return Verdict::Pass;
     }
     let Some(due_unix_ms) = due(view, kind) else {
@@ -58,7 +59,7 @@ fn of_kind(view: &ClusterView, kind: RunKind) -> Verdict {
             };
             propose(begin, Reason::BackupDue(taker))
         }
-        Err(why) => Verdict::Wait(Reason::BackupWaits(format!("{}: {why}", kind.key()))),
+        Err(cause) => Verdict::Wait(Reason::BackupWaits(format!("{}: {cause}", kind.key()))),
     }
 }
 
@@ -68,21 +69,22 @@ fn watch(view: &ClusterView, run: &BackupRun) -> Verdict {
     if silent < SILENCE_LIMIT {
         return Verdict::Pass;
     }
-    let why = format!(
-        "{} was not heard for {} s while it was at it",
+    let cause = format!(
+        "{} became unreachable for {} s while running the job",
         run.taker,
         SILENCE_LIMIT.as_secs()
     );
-    let void = Command::EndBackup {
+    let fail = Command::EndBackup {
         run: run.index,
         member: run.taker.clone(),
-        outcome: BackupOutcome::Failed { why },
+        outcome: BackupOutcome::Failed { why: cause },
     };
-    propose(void, Reason::BackupVoid(run.taker.clone()))
+    propose(fail, Reason::BackupVoid(run.taker.clone()))
 }
 
-/// The moment of the schedule that is to be taken care of now. Without any run yet it is the newest past one, so the
-/// first is done at once; but nothing is proven or deleted before the first backup that a schedule asks for.
+/// The scheduled time of the job to run now. If there was no run yet, this is the latest past time,
+/// so the first job starts immediately. If backups are scheduled, verification and pruning wait for
+/// the first one.
 fn due(view: &ClusterView, kind: RunKind) -> Option<u64> {
     let now = view.wall_unix_ms?;
     let settings = &view.state.settings;
@@ -101,17 +103,18 @@ fn due(view: &ClusterView, kind: RunKind) -> Option<u64> {
     }
     let failed_at = newest.failed_at()?;
     let retry_ms = u64::try_from(RETRY_AFTER.as_millis()).unwrap_or(u64::MAX);
-    let may = newest.attempt < ATTEMPTS && now >= failed_at.saturating_add(retry_ms);
-    may.then_some(newest.due_unix_ms)
+    let may_retry = newest.attempt < ATTEMPTS && now >= failed_at.saturating_add(retry_ms);
+    may_retry.then_some(newest.due_unix_ms)
 }
 
-/// Who looks at the archive: who would verify. The same for every member that has heard the same.
+/// The member that checks the WAL archive for gaps: the one that would run a verification. Members
+/// with the same reports agree on the result.
 pub fn auditor(view: &ClusterView) -> Option<MemberName> {
     taker(view, RunKind::Verify).ok().map(|(name, _)| name)
 }
 
-/// A standby that streams, rather not the one that leads; else the primary. It must have a repository, and for all
-/// but a backup be able to read it.
+/// Chooses the member for a job: a streaming standby, preferably not the Raft leader, or else the
+/// primary. It needs a repository, and read access to it for verification and pruning.
 fn taker(view: &ClusterView, kind: RunKind) -> Result<(MemberName, String), String> {
     let all = view.state.databases();
     let holder = view.state.granted().map(|reign| &reign.holder);
@@ -137,12 +140,12 @@ fn taker(view: &ClusterView, kind: RunKind) -> Result<(MemberName, String), Stri
     let best = can.min();
     best.map(|(_, _, name, start)| (name.clone(), start.clone()))
         .ok_or_else(|| {
-            let what = match kind {
+            let requirement = match kind {
                 RunKind::Backup => "a [backup] repository",
                 RunKind::Verify | RunKind::Prune => {
                     "a [backup] repository that it can read ([backup] identity)"
                 }
             };
-            format!("no reachable member has both {what} and an intact, running PostgreSQL")
+            format!("no reachable member has both {requirement} and an intact, running PostgreSQL")
         })
 }

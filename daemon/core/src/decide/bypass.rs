@@ -1,5 +1,5 @@
-//! Rule: commits that did not wait as the mode promises stand in the history, so that whoever asks later for a
-//! lost row finds them there.
+//! Leader rule: records commits that bypassed synchronous replication in the history, so that a
+//! later data loss can be explained.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::model::view::ClusterView;
 use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 
-/// Told no more often than this: a client that cancels every wait must not push everything else out of the
-/// history. Judgement.
+/// Minimum interval between records, so that a client that cancels every wait cannot flood the
+/// history.
 pub const EVERY: Duration = Duration::from_secs(60);
 
-/// What the primary says is told when it is news.
+/// Records the primary's bypass counters when they have changed.
 pub fn tell(view: &ClusterView) -> Verdict {
     let (Some(reign), Some(now)) = (view.state.followable(), view.wall_unix_ms) else {
         return Verdict::Pass;
@@ -25,20 +25,21 @@ pub fn tell(view: &ClusterView) -> Verdict {
     if !report.health.commits_watched {
         return Verdict::Pass;
     }
-    let found = Bypass::of(&reign.holder, &report.daemon_start, &report.health, now);
-    let is_news = match &view.state.bypass {
-        None => !found.is_nothing(),
-        Some(told) => {
-            let every = u64::try_from(EVERY.as_millis()).unwrap_or(u64::MAX);
-            // A clock that was set back must not silence it.
-            let is_recent = (told.at_unix_ms..told.at_unix_ms.saturating_add(every)).contains(&now);
-            let is_calm = found.is_nothing() && told.is_nothing();
-            !is_recent && !is_calm && !found.says_as(told)
+    let current = Bypass::of(&reign.holder, &report.daemon_start, &report.health, now);
+    let has_changed = match &view.state.bypass {
+        None => !current.is_nothing(),
+        Some(recorded) => {
+            let interval_ms = u64::try_from(EVERY.as_millis()).unwrap_or(u64::MAX);
+            // A record from the future is not recent: a clock that was set back must not suppress
+            // new ones.
+            let is_recent = (recorded.at_unix_ms..recorded.at_unix_ms.saturating_add(interval_ms)).contains(&now);
+            let both_empty = current.is_nothing() && recorded.is_nothing();
+            !is_recent && !both_empty && !current.says_as(recorded)
         }
     };
-    match is_news {
+    match has_changed {
         true => propose(
-            Command::TellBypass(Box::new(found)),
+            Command::TellBypass(Box::new(current)),
             Reason::CommitsBypassed(reign.holder.clone()),
         ),
         false => Verdict::Pass,

@@ -1,7 +1,7 @@
-//! Who may be promoted, best first, and why the others may not.
+//! Ranks the failover candidates and explains why other members are excluded.
 //!
-//! Positions are ordered by (epoch of the timeline, LSN) over *all* sealed members; a candidate
-//! must be on the line of the best one [hazards B6 B10].
+//! Positions are ordered by (epoch of the timeline, LSN) over *all* sealed members, eligible or
+//! not. A candidate's WAL must be a prefix of the most advanced member's.
 
 use crate::model::ledger::{Position, Relation};
 use crate::model::member::SealReport;
@@ -11,53 +11,53 @@ use crate::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
 
 use super::{give_way, rollback};
 
-/// Why a member counts for nothing after a restore of the cluster.
-const ANOTHER_GENERATION: &str = "has data of before the restore, or of one that was undone";
+/// Why a member is excluded after a cluster restore.
+const ANOTHER_GENERATION: &str = "has data from before the restore, or from a restore that was undone";
 
-/// One member that could be granted the next epoch.
+/// A member that could be granted the next epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its seal.
+    /// The member's seal.
     pub seal: SealReport,
-    /// Where its WAL ends.
+    /// The member's end of WAL.
     pub position: Position,
-    /// Its failover priority, at least 1.
+    /// Failover priority, at least 1.
     pub priority: u32,
-    /// It held the newest epoch with this very data directory.
+    /// The member held the latest epoch with the same incarnation.
     pub was_primary: bool,
-    /// Somebody holds its replay back (a pause, an apply delay, a query): it is promoted when nobody
-    /// else can be, after it has replayed everything.
+    /// Replay is blocked by a pause, an apply delay or a query. Such a member is a last resort and
+    /// must replay all its WAL before promotion.
     pub is_held: bool,
 }
 
-/// The whole judgement of one moment.
+/// The result of evaluating all members for promotion.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assessment {
     /// Every valid seal for the target epoch.
     pub sealed: Vec<SealReport>,
-    /// The best position among all of them, eligible or not.
+    /// The most advanced position among all sealed members, eligible or not.
     pub best: Option<Position>,
-    /// Eligible members on the best one's line, best first.
+    /// Eligible members, best first.
     pub candidates: Vec<Candidate>,
-    /// Everybody else with a PostgreSQL, and why not.
+    /// All other database members, each with the cause of its exclusion.
     pub refused: Vec<(MemberName, String)>,
-    /// Members that are heard, have data, and have not sealed yet.
+    /// Reachable members that have data and have not sealed yet.
     pub unsealed: Vec<MemberName>,
-    /// Where the WAL of the newest reign's own primary ends, when it has sealed with the same data
-    /// directory: nobody can have more of that reign.
+    /// The former primary's end of WAL, if it has sealed with the same incarnation. No member can
+    /// have more WAL from that epoch.
     pub former_end: Option<Position>,
 }
 
-/// Judges all members for the epoch after the newest one.
+/// Evaluates all members for the next epoch.
 pub fn assess(view: &ClusterView) -> Assessment {
     let all = collect_seals(view, view.state.epoch().next());
     give_way::without_unfit(view, &all).unwrap_or_else(|| judge_all(view, all))
 }
 
 /// Ranks the sealed members.
-pub(super) fn judge_all(view: &ClusterView, mut found: Assessment) -> Assessment {
+pub(super) fn judge_all(view: &ClusterView, mut assessment: Assessment) -> Assessment {
     let ledger = &view.state.ledger;
-    let best = found
+    let best = assessment
         .sealed
         .iter()
         .filter_map(|seal| {
@@ -67,39 +67,39 @@ pub(super) fn judge_all(view: &ClusterView, mut found: Assessment) -> Assessment
         })
         .max_by_key(|(position, _)| *position)
         .map(|(position, seal)| (position, seal.timeline));
-    found.best = best.map(|(position, _)| position);
-    found.former_end = view.state.own_reign().and_then(|reign| {
-        let own = found
+    assessment.best = best.map(|(position, _)| position);
+    assessment.former_end = view.state.own_reign().and_then(|reign| {
+        let own = assessment
             .sealed
             .iter()
             .find(|seal| seal.member == reign.holder && seal.incarnation == reign.incarnation)?;
         ledger.position(own.timeline, own.end)
     });
-    for seal in &found.sealed {
+    for seal in &assessment.sealed {
         match judge(view, seal, best) {
-            Ok(candidate) => found.candidates.push(candidate),
-            Err(why) => found.refused.push((seal.member.clone(), why)),
+            Ok(candidate) => assessment.candidates.push(candidate),
+            Err(cause) => assessment.refused.push((seal.member.clone(), cause)),
         }
     }
-    // In `async` nothing is fetched from another member: what only this one has would be lost.
-    // Nor can WAL be fetched from a server that refuses connections.
-    let waits = |one: &Candidate| {
-        let report = view.fresh(&one.seal.member);
-        one.is_held
+    // Blocked replay lowers the rank only if another candidate can fetch this member's WAL. That is
+    // not done in `async` mode, and is impossible if the server refuses connections.
+    let is_delayed = |candidate: &Candidate| {
+        let report = view.fresh(&candidate.seal.member);
+        candidate.is_held
             && view.state.settings.mode != Mode::Async
             && report.is_none_or(|report| !report.health.fails("sql-access"))
     };
-    // A corrupt member is the last choice, unless WAL that only it has could not be fetched.
-    let is_corrupt = |one: &Candidate| view.is_corrupt(&one.seal.member);
-    let gives_way = |one: &Candidate| {
-        let report = view.fresh(&one.seal.member);
+    // A corrupt member ranks last, unless WAL that only it has could not be fetched.
+    let is_corrupt = |candidate: &Candidate| view.is_corrupt(&candidate.seal.member);
+    let ranks_last = |candidate: &Candidate| {
+        let report = view.fresh(&candidate.seal.member);
         let serves_wal =
-            one.seal.is_running && report.is_none_or(|report| !report.health.fails("sql-access"));
-        is_corrupt(one) && (serves_wal || view.state.settings.mode == Mode::Async)
+            candidate.seal.is_running && report.is_none_or(|report| !report.health.fails("sql-access"));
+        is_corrupt(candidate) && (serves_wal || view.state.settings.mode == Mode::Async)
     };
-    found.candidates.sort_by(|left, right| {
-        (gives_way(left), waits(left))
-            .cmp(&(gives_way(right), waits(right)))
+    assessment.candidates.sort_by(|left, right| {
+        (ranks_last(left), is_delayed(left))
+            .cmp(&(ranks_last(right), is_delayed(right)))
             .then(right.position.cmp(&left.position))
             .then(is_corrupt(left).cmp(&is_corrupt(right)))
             .then(left.is_held.cmp(&right.is_held))
@@ -108,17 +108,17 @@ pub(super) fn judge_all(view: &ClusterView, mut found: Assessment) -> Assessment
             .then_with(|| left.was_primary.cmp(&right.was_primary))
             .then_with(|| left.seal.member.cmp(&right.seal.member))
     });
-    found
+    assessment
 }
 
 /// The seals for `target`, not yet ranked.
 pub(super) fn collect_seals(view: &ClusterView, target: Epoch) -> Assessment {
-    let mut found = Assessment::default();
+    let mut assessment = Assessment::default();
     for (name, member) in view.state.databases() {
         let Some(report) = view.fresh(name) else {
-            found
+            assessment
                 .refused
-                .push((name.clone(), "is not heard".to_owned()));
+                .push((name.clone(), "is unreachable".to_owned()));
             continue;
         };
         let seal = report.seal.as_ref().filter(|seal| {
@@ -129,36 +129,36 @@ pub(super) fn collect_seals(view: &ClusterView, target: Epoch) -> Assessment {
         if let Some(seal) = seal {
             if let Some(flushed) = rollback::flushed_beyond(view, seal) {
                 let end = seal.end;
-                let why =
-                    format!("was rolled back: its WAL ends at {end}, but had reached {flushed}");
-                found.refused.push((name.clone(), why));
+                let cause =
+                    format!("was rolled back: its WAL ends at {end} but had reached {flushed}");
+                assessment.refused.push((name.clone(), cause));
                 continue;
             }
-            let place = (seal.timeline, seal.end);
-            match view.state.counts((name, seal.incarnation), place) {
-                true => found.sealed.push(seal.clone()),
-                false => found
+            let end_of_wal = (seal.timeline, seal.end);
+            match view.state.counts((name, seal.incarnation), end_of_wal) {
+                true => assessment.sealed.push(seal.clone()),
+                false => assessment
                     .refused
                     .push((name.clone(), ANOTHER_GENERATION.to_owned())),
             }
             continue;
         }
-        let why = match &report.postgres {
-            PostgresStatus::Empty => "has no data".to_owned(),
-            PostgresStatus::Unusable { why, .. } => why.clone(),
-            _ if report.incarnation.is_none() => "has no data".to_owned(),
+        let cause = match &report.postgres {
+            PostgresStatus::Empty => "has no data directory".to_owned(),
+            PostgresStatus::Unusable { why: cause, .. } => cause.clone(),
+            _ if report.incarnation.is_none() => "has no data directory".to_owned(),
             _ if report.busy.is_some() => {
                 let what = report.busy.as_ref().map(|busy| busy.with.clone());
                 format!("is busy with {}", what.unwrap_or_default())
             }
             _ => {
-                found.unsealed.push(name.clone());
-                "has not sealed yet".to_owned()
+                assessment.unsealed.push(name.clone());
+                "has not reported its end of WAL yet".to_owned()
             }
         };
-        found.refused.push((name.clone(), why));
+        assessment.refused.push((name.clone(), cause));
     }
-    found
+    assessment
 }
 
 fn judge(
@@ -167,36 +167,38 @@ fn judge(
     best: Option<(Position, TimelineId)>,
 ) -> Result<Candidate, String> {
     let ledger = &view.state.ledger;
-    let (best_position, best_timeline) = best.ok_or("no timeline is known")?;
+    let (best_position, best_timeline) = best.ok_or("is not on a known timeline")?;
     let position = ledger
         .position(seal.timeline, seal.end)
-        .ok_or_else(|| format!("timeline {} is not the cluster's", seal.timeline))?;
+        .ok_or_else(|| format!("is on timeline {}, which is not in the cluster's history", seal.timeline))?;
     if !view.state.members.contains_key(&seal.member) {
-        return Err("is no member".to_owned());
+        return Err("is not a cluster member".to_owned());
     }
     let priority = view.state.tags_of(&seal.member).priority();
-    // The first data of a cluster may lie on a member with the tag: nobody else can begin.
+    // Tags are ignored for the first epoch: the bootstrap member may be tagged `nofailover`, and no
+    // other member has data.
     if view.state.reign.is_some()
-        && let Some(why) = view.state.never_promoted(&seal.member)
+        && let Some(cause) = view.state.never_promoted(&seal.member)
     {
-        return Err(why.to_owned());
+        return Err(cause.to_owned());
     }
     if let Some(report) = view.fresh(&seal.member)
-        && let Some(why) = report.not_promotable.first()
+        && let Some(cause) = report.not_promotable.first()
     {
-        return Err(why.clone());
+        return Err(cause.clone());
     }
     match ledger.relation(seal.timeline, seal.end, best_timeline) {
         Relation::OnLine => {}
-        Relation::Diverged { fork } => return Err(format!("left the newest line at {fork}")),
-        Relation::Unknown => return Err("its timeline is unknown".to_owned()),
+        Relation::Diverged { fork } => return Err(format!("has diverged from the most advanced member at {fork}")),
+        Relation::Unknown => return Err("is on an unknown timeline".to_owned()),
     }
     let lag = known_lag(view, seal, best_position);
     let limit = view.state.settings.maximum_lag_on_failover_bytes;
-    // Elsewhere the best sealed one has all that was acknowledged, and the others catch up to it.
+    // The lag limit applies only in `async` mode. Otherwise the most advanced member has every
+    // acknowledged commit and the candidate catches up from it.
     let is_restored = view.state.awaited_copy().is_some();
     if view.state.settings.mode == Mode::Async && lag > limit && !is_restored {
-        return Err(format!("is {lag} bytes behind, more than {limit}"));
+        return Err(format!("is {lag} bytes behind; maximum_lag_on_failover is {limit} bytes"));
     }
     let was_primary = view
         .state
@@ -214,28 +216,28 @@ fn judge(
     })
 }
 
-/// How many bytes a sealed member on the best one's line is known to lack: of what the best sealed
-/// one has, and of what the newest primary last reported (also a stale report), whether or not the
-/// member ever received anything of that reign.
+/// How many bytes of WAL a sealed member is known to lack, compared with the most advanced sealed
+/// member and with the former primary's last report, however stale. This includes epochs from which
+/// the member received nothing.
 pub fn known_lag(view: &ClusterView, seal: &SealReport, best: Position) -> u64 {
     let behind_best = seal.end.bytes_behind(best.end);
     let Some((timeline, flushed)) = last_told_flush(view) else {
         return behind_best;
     };
-    let behind_told = match view
+    let behind_reported = match view
         .state
         .ledger
         .relation(seal.timeline, seal.end, timeline)
     {
         Relation::OnLine => seal.end.bytes_behind(flushed),
-        // All that reign wrote is on another line.
+        // The member has none of the WAL written after the fork.
         Relation::Diverged { fork } => fork.bytes_behind(flushed),
         Relation::Unknown => 0,
     };
-    behind_best.max(behind_told)
+    behind_best.max(behind_reported)
 }
 
-/// The flush position the newest primary last reported, and its timeline.
+/// The timeline and flush LSN that the former primary last reported.
 fn last_told_flush(view: &ClusterView) -> Option<(TimelineId, Lsn)> {
     let reign = view.state.own_reign()?;
     let seen = view.reports.get(&reign.holder);
@@ -269,8 +271,7 @@ mod tests {
         ClusterView::settled(NodeId(1), state, reports, &[], ages)
     }
 
-    /// X23: one that is ahead and cannot be promoted is no reason to promote it, and none to forget
-    /// how far it is ahead.
+    /// An ineligible member is not promoted for being ahead, but still defines the best position.
     #[test]
     fn a_member_that_says_why_not_is_no_candidate() {
         let (mut state, ages) = (ClusterState::default(), BTreeMap::new());
@@ -325,20 +326,20 @@ mod tests {
             reports.insert(name, Seen { report, age });
         }
         let best = |reports: &BTreeMap<MemberName, Seen>| {
-            let found = assess(&view(&state, reports, &ages));
-            let first = found.candidates.first();
-            let name = first.map(|it| it.seal.member.to_string());
-            (name, found.best.map(|it| it.end))
+            let assessment = assess(&view(&state, reports, &ages));
+            let first = assessment.candidates.first();
+            let name = first.map(|candidate| candidate.seal.member.to_string());
+            (name, assessment.best.map(|position| position.end))
         };
         let ends = Some(Lsn(900));
         assert_eq!(best(&reports), (Some("a".to_owned()), ends));
-        let a = reports.values_mut().next().expect("a is there");
+        let a = reports.values_mut().next().expect("member a has a report");
         a.report.not_promotable.push("its replay is paused".into());
         assert_eq!(best(&reports), (Some("b".to_owned()), ends));
     }
 
-    /// Found by the simulation: the best sealed member may not be promoted, the next one never
-    /// received anything of the newest reign, and counted as not behind at all.
+    /// If the most advanced member is ineligible, a candidate that received nothing from the latest
+    /// epoch must not count as having no lag.
     #[test]
     fn a_member_that_lacks_a_whole_reign_is_behind_by_all_of_it() {
         let mut state = ClusterState::default();

@@ -1,4 +1,4 @@
-//! The leader's ordered rule list: the first rule that can act decides.
+//! Decisions of the Raft leader: an ordered list of rules, of which the first that can act wins.
 
 use crate::change::Command;
 use crate::model::NodeId;
@@ -12,53 +12,53 @@ use super::{
     upkeep,
 };
 
-/// What one rule says about the cluster.
+/// The result of one decision rule.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verdict {
-    /// No opinion; ask the next rule.
+    /// The rule does not apply.
     Pass,
     /// This rule cannot act yet. Later rules still may.
     Wait(Reason),
-    /// Propose exactly this change.
+    /// Propose this command.
     Propose(Box<Command>, Reason),
-    /// Change Raft's voters.
+    /// Change the Raft membership.
     Voters(VoterChange, Reason),
-    /// Ask this member to campaign.
+    /// Ask this member to start a Raft election.
     Elect(MemberName, Reason),
 }
 
-/// A change of the Raft group itself.
+/// A Raft membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VoterChange {
-    /// A new node catches up without a vote.
+    /// Add a non-voting node that catches up with the log.
     AddLearner {
-        /// Its id.
+        /// The node's id.
         node: NodeId,
-        /// Its gRPC address.
+        /// The node's gRPC address.
         peer: String,
     },
-    /// The caught-up node takes the old one's vote.
+    /// Replace a voter with a learner that has caught up.
     Swap {
-        /// Loses its vote.
+        /// The voter to remove.
         old: NodeId,
-        /// Gets it.
+        /// The learner to make a voter.
         new: NodeId,
     },
-    /// The caught-up node of a new member gets a vote.
+    /// Make a new member's learner a voter.
     Add(NodeId),
-    /// A node that is no member's loses its vote, and its place.
+    /// Remove a node that belongs to no member.
     Remove(NodeId),
 }
 
-/// A named rule.
+/// A named decision rule.
 pub struct Rule {
-    /// Shown to people and in logs.
+    /// Stable name, shown in status output and logs.
     pub name: &'static str,
-    /// The question.
+    /// Evaluates the rule.
     pub judge: fn(&ClusterView) -> Verdict,
 }
 
-/// Order is meaning.
+/// The leader's rules, in order of precedence.
 pub const RULES: &[Rule] = &[
     Rule {
         name: "describe",
@@ -158,17 +158,17 @@ pub const RULES: &[Rule] = &[
     },
 ];
 
-/// A verdict and the rule that gave it.
+/// A verdict and the rule that produced it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RuleVerdict {
-    /// Which rule.
+    /// The rule's name.
     pub rule: &'static str,
-    /// What it said.
+    /// The rule's result.
     pub verdict: Verdict,
 }
 
 impl RuleVerdict {
-    /// Why.
+    /// The reason for the verdict.
     pub fn reason(&self) -> &Reason {
         match &self.verdict {
             Verdict::Pass => &Reason::AllWell,
@@ -218,7 +218,7 @@ fn verdicts(view: &ClusterView) -> impl Iterator<Item = RuleVerdict> {
     all.filter(|decided| decided.verdict != Verdict::Pass)
 }
 
-/// Shorthand of the rules.
+/// Shorthand for [`Verdict::Propose`].
 pub(super) fn propose(command: Command, reason: Reason) -> Verdict {
     Verdict::Propose(Box::new(command), reason)
 }

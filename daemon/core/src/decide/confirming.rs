@@ -1,6 +1,7 @@
-//! Who confirms commits now and, for every other standby, why not: words for people and numbers for
-//! metrics. Nothing is done by them; the facts and the wish are those of `sync_standbys` and
-//! `wanted_rule`, so that what is said is what is done.
+//! Synchronous replication status: which standbys acknowledge commits, and why the others do not.
+//!
+//! For display and metrics only. It uses the same inputs and selection logic as the leader's sync
+//! quorum rule, so the status matches the leader's actions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,57 +17,58 @@ use super::reason::Reason;
 use super::sync_standbys::{facts_of, sync_report};
 use super::wanted_rule::{GRAY_AFTER, PROVEN_FOR, StandbyFacts, Wanted, wanted};
 
-/// One standby, as to commits.
+/// The synchronous replication status of one standby.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confirmer {
-    /// Who.
+    /// The standby's name.
     pub member: MemberName,
-    /// The rule in force names it, with this data directory, and it confirms in time.
+    /// The sync quorum in effect lists its current incarnation, and it acknowledges commits in
+    /// time.
     pub confirms: bool,
-    /// Why not, as a sentence about it; none when it confirms.
+    /// Why it does not acknowledge commits, as a phrase to follow its name; `None` if it does.
     pub why_not: Option<String>,
 }
 
-/// How commits are confirmed now.
+/// The synchronous replication status of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confirming {
-    /// How many confirmations the settings want when everybody is there.
+    /// The configured number of acknowledgements per commit.
     pub wanted_k: u32,
-    /// The newest rule proven in force on the primary, else the oldest live one of the reign; none
-    /// without a reign.
+    /// The latest sync quorum verified on the primary, or else the oldest live one of the epoch.
+    /// `None` if no epoch is granted.
     pub in_force: Option<Rule>,
-    /// The primary itself has proven it.
+    /// The primary has verified that `in_force` is in effect.
     pub is_proven: bool,
-    /// Proposed, and not activated yet.
+    /// A sync quorum that is proposed but not activated yet.
     pub proposed: Option<RuleId>,
     /// The set of synchronous standbys is changing, or a newly connected standby is about to join it.
     pub is_settling: bool,
     /// Every standby, by name.
     pub standbys: Vec<Confirmer>,
-    /// Fewer confirm than the rule in force asks for: writes wait.
+    /// Commits are blocked because fewer standbys acknowledge than `in_force` requires.
     pub writes_wait: bool,
-    /// What may be lost now without harm.
+    /// The failures that the cluster can tolerate now.
     pub survivable: Survivable,
 }
 
 impl Confirming {
-    /// Who confirm.
+    /// The standbys that acknowledge commits.
     pub fn names(&self) -> impl Iterator<Item = &MemberName> {
-        let confirming = self.standbys.iter().filter(|it| it.confirms);
-        confirming.map(|it| &it.member)
+        let confirming = self.standbys.iter().filter(|standby| standby.confirms);
+        confirming.map(|standby| &standby.member)
     }
 }
 
-/// How commits are confirmed, as `view` shows it.
+/// Computes the synchronous replication status from `view`.
 pub fn confirming(view: &ClusterView) -> Confirming {
     let sync = sync_report(view);
-    let force = Force::of(view, sync);
-    let joining = joining(view, sync, force.live.last().copied());
-    let standbys = standbys(view, sync, &force, &joining);
-    let confirm: BTreeSet<MemberName> = standbys
+    let quorums = Force::of(view, sync);
+    let joining = joining(view, sync, quorums.live.last().copied());
+    let standbys = standbys(view, sync, &quorums, &joining);
+    let acknowledging: BTreeSet<MemberName> = standbys
         .iter()
-        .filter(|it| it.confirms)
-        .map(|it| it.member.clone())
+        .filter(|status| status.confirms)
+        .map(|status| status.member.clone())
         .collect();
     let wanted_k = view.state.settings.wanted_k();
     // A standby that has failed before is on probation for much longer.
@@ -77,39 +79,39 @@ pub fn confirming(view: &ClusterView) -> Confirming {
     let may_change = view.state.pause.is_none();
     Confirming {
         wanted_k,
-        is_settling: may_change && (force.live.len() > 1 || !joining.is_empty() || expects_more),
-        writes_wait: force.waits_with(confirm.len()),
-        proposed: force
+        is_settling: may_change && (quorums.live.len() > 1 || !joining.is_empty() || expects_more),
+        writes_wait: quorums.waits_with(acknowledging.len()),
+        proposed: quorums
             .live
             .get(1..)
             .and_then(<[_]>::last)
             .map(|rule| rule.id),
-        survivable: survivable(view, &confirm),
-        in_force: force.rule.cloned(),
-        is_proven: force.is_proven,
+        survivable: survivable(view, &acknowledging),
+        in_force: quorums.rule.cloned(),
+        is_proven: quorums.is_proven,
         standbys,
     }
 }
 
-/// The last rule: there is nothing more to do about writes that wait, and people must read it.
+/// Leader rule: reports blocked commits. It comes after the rules that could unblock them.
 pub(super) fn writes_wait(view: &ClusterView) -> Verdict {
-    let asks = view.state.live_rules.iter().any(|rule| rule.k > 0);
-    let Some(sync) = sync_report(view).filter(|_| asks) else {
+    let is_synchronous = view.state.live_rules.iter().any(|rule| rule.k > 0);
+    let Some(sync) = sync_report(view).filter(|_| is_synchronous) else {
         return Verdict::Pass;
     };
-    let force = Force::of(view, Some(sync));
-    // Who joins next is of no matter here: it does not confirm yet.
-    let standbys = standbys(view, Some(sync), &force, &BTreeSet::new());
-    let confirm = standbys.iter().filter(|it| it.confirms).count();
-    match force.rule {
-        Some(rule) if force.waits_with(confirm) => {
-            Verdict::Wait(Reason::WritesWait(confirm, rule.k))
+    let quorums = Force::of(view, Some(sync));
+    // Standbys that are about to join do not acknowledge yet, so they are ignored.
+    let standbys = standbys(view, Some(sync), &quorums, &BTreeSet::new());
+    let acknowledging = standbys.iter().filter(|standby| standby.confirms).count();
+    match quorums.rule {
+        Some(rule) if quorums.waits_with(acknowledging) => {
+            Verdict::Wait(Reason::WritesWait(acknowledging, rule.k))
         }
         Some(_) | None => Verdict::Pass,
     }
 }
 
-/// The rules of the reign, and which of them is in force.
+/// The live sync quorums of the current epoch, and the one in effect.
 struct Force<'a> {
     live: Vec<&'a Rule>,
     rule: Option<&'a Rule>,
@@ -131,23 +133,23 @@ impl<'a> Force<'a> {
         }
     }
 
-    /// So many confirm, and it asks for more.
-    fn waits_with(&self, confirm: usize) -> bool {
+    /// Whether commits block if only this many standbys acknowledge.
+    fn waits_with(&self, acknowledging: usize) -> bool {
         let needed = self.rule.map_or(0, |rule| rule.k);
-        (confirm as u64) < u64::from(needed)
+        (acknowledging as u64) < u64::from(needed)
     }
 }
 
 fn standbys(
     view: &ClusterView,
     sync: Option<&SyncReport>,
-    force: &Force<'_>,
+    quorums: &Force<'_>,
     joining: &BTreeSet<MemberName>,
 ) -> Vec<Confirmer> {
     let holder = view.state.granted().map(|reign| &reign.holder);
-    let told = Told {
-        in_force: force.rule,
-        newest: force.live.last().copied(),
+    let context = Told {
+        in_force: quorums.rule,
+        newest: quorums.live.last().copied(),
         joining,
         is_told: sync.is_some(),
         mode: view.state.settings.mode,
@@ -155,8 +157,8 @@ fn standbys(
     facts_of(view, sync)
         .into_iter()
         .filter(|(name, _)| Some(name) != holder)
-        .map(|(member, it)| {
-            let why_not = told.why_not(&member, &it, view.fresh(&member).is_some());
+        .map(|(member, standby)| {
+            let why_not = context.why_not(&member, &standby, view.fresh(&member).is_some());
             Confirmer {
                 confirms: why_not.is_none(),
                 member,
@@ -166,7 +168,7 @@ fn standbys(
         .collect()
 }
 
-/// Who the next rule adds.
+/// The standbys that the next sync quorum change adds.
 fn joining(
     view: &ClusterView,
     sync: Option<&SyncReport>,
@@ -181,83 +183,83 @@ fn joining(
     }
 }
 
-/// What is known besides the facts of one standby.
+/// Cluster-wide inputs for explaining a standby's status.
 struct Told<'a> {
     in_force: Option<&'a Rule>,
     newest: Option<&'a Rule>,
     joining: &'a BTreeSet<MemberName>,
-    /// The primary tells who confirms.
+    /// The primary has reported its replication status.
     is_told: bool,
     mode: Mode,
 }
 
 impl Told<'_> {
-    /// None: it confirms.
-    fn why_not(&self, name: &MemberName, it: &StandbyFacts, is_heard: bool) -> Option<String> {
+    /// `None` if the standby acknowledges commits.
+    fn why_not(&self, name: &MemberName, standby: &StandbyFacts, is_reachable: bool) -> Option<String> {
         let Some(rule) = self.in_force else {
             return Some("there is no primary".to_owned());
         };
         let is_named = rule.set.contains_key(name);
         if !is_named && self.mode == Mode::Async {
-            return Some("mode async: nobody has to".to_owned());
+            return Some("is asynchronous (mode async)".to_owned());
         }
-        if it.incarnation.is_none() {
-            return Some("has no data".to_owned());
+        if standby.incarnation.is_none() {
+            return Some("has no data directory".to_owned());
         }
-        if is_named && rule.set.get(name).copied() != it.incarnation {
-            return Some("its data directory is another one than the rule names".to_owned());
+        if is_named && rule.set.get(name).copied() != standby.incarnation {
+            return Some("its data directory was replaced after it became synchronous".to_owned());
         }
-        if !is_named && it.priority == 0 {
-            return Some(it.kept_out().to_owned());
+        if !is_named && standby.priority == 0 {
+            return Some(standby.kept_out().to_owned());
         }
-        if let Some(why) = &it.cannot_confirm {
-            return Some(why.clone());
+        if let Some(cause) = &standby.cannot_confirm {
+            return Some(cause.clone());
         }
-        let unheard = if is_heard { "" } else { ", and is not heard" };
+        let unreachable_suffix = if is_reachable { "" } else { " and is unreachable" };
         if !self.is_told {
-            return Some(format!("the primary does not tell who confirms{unheard}"));
+            return Some(format!("has no replication status from the primary{unreachable_suffix}"));
         }
-        if !it.is_connected {
-            return Some(format!("is not connected to the primary{unheard}"));
+        if !standby.is_connected {
+            return Some(format!("is not connected to the primary{unreachable_suffix}"));
         }
-        match it.late_for {
+        match standby.late_for {
             Some(late) if !is_named || late >= GRAY_AFTER => {
                 return Some(format!(
-                    "has confirmed nothing for {}{unheard}",
+                    "has not acknowledged WAL for {}{unreachable_suffix}",
                     seconds(late)
                 ));
             }
             Some(_) | None => {}
         }
-        (!is_named).then(|| self.why_not_named(name, it))
+        (!is_named).then(|| self.why_not_named(name, standby))
     }
 
-    /// A standby that could confirm, and is not in the rule.
-    fn why_not_named(&self, name: &MemberName, it: &StandbyFacts) -> String {
+    /// Why an eligible, connected standby is not in the sync quorum.
+    fn why_not_named(&self, name: &MemberName, standby: &StandbyFacts) -> String {
         if let Some(newest) = self.newest.filter(|rule| rule.set.contains_key(name)) {
             return format!(
-                "rule {} names it, proposed and not activated yet",
+                "is becoming synchronous (sync quorum {} is not active yet)",
                 newest.id
             );
         }
         if self.joining.contains(name) {
-            return "joins with the next change of the rule".to_owned();
+            return "is about to become synchronous".to_owned();
         }
-        match it.proven_for {
-            None => "has not proven yet that it follows".to_owned(),
-            Some(proven) if it.has_failed && proven < PROVEN_FOR => format!(
-                "follows for {}, joins after {}",
+        match standby.proven_for {
+            None => "is not yet verified to be streaming".to_owned(),
+            Some(proven) if standby.has_failed && proven < PROVEN_FOR => format!(
+                "has streamed for {} since its last failure; eligible after {}",
                 seconds(proven),
                 seconds(PROVEN_FOR)
             ),
-            Some(_) => "others go before, by priority or zone".to_owned(),
+            Some(_) => "other standbys are preferred by priority or zone".to_owned(),
         }
     }
 }
 
-/// `1.2 s`.
-fn seconds(length: Duration) -> String {
-    let tenths = length.as_millis() / 100;
+/// Formats a duration like `1.2 s`.
+fn seconds(duration: Duration) -> String {
+    let tenths = duration.as_millis() / 100;
     if tenths.is_multiple_of(10) {
         format!("{} s", tenths / 10)
     } else {

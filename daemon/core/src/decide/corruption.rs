@@ -45,7 +45,7 @@ enum Blocked {
     InProgress,
 }
 
-/// The rule.
+/// Records or clears corruption and requests the next repair step.
 pub fn judge(view: &ClusterView) -> Verdict {
     if let Some(verdict) = abort_reinit(view).or_else(|| update_record(view)) {
         return verdict;
@@ -74,7 +74,7 @@ pub fn remedy(view: &ClusterView, name: &MemberName) -> String {
 /// Why a member cannot start a scrub now.
 pub fn scrub_obstacle(report: &MemberReport) -> Option<String> {
     if report.health.integrity.is_none() {
-        Some("this release of clusterd does not scrub".to_owned())
+        Some("this clusterd version does not support scrubbing".to_owned())
     } else if schedules::started(&report.postgres).is_none() {
         Some(format!(
             "PostgreSQL state is \"{}\"",
@@ -122,7 +122,7 @@ fn abort_reinit(view: &ClusterView) -> Option<Verdict> {
         let RequestKind::Reinit { member, from_backup: false, from_primary, .. } = &request.kind else {
             return None;
         };
-        let why = if request.is_repair() {
+        let cause = if request.is_repair() {
             let index = view.state.integrity.corrupt.get(member)?;
             if is_verified(view, primary, *index) {
                 clone_error(view, request, member)?
@@ -137,7 +137,7 @@ fn abort_reinit(view: &ClusterView) -> Option<Verdict> {
         } else {
             return None;
         };
-        Some(requests::fail(request, why))
+        Some(requests::fail(request, cause))
     })
 }
 
@@ -154,8 +154,8 @@ fn clone_error(view: &ClusterView, request: &Request, member: &MemberName) -> Op
 
 fn next_request(view: &ClusterView, name: &MemberName) -> Result<Command, Blocked> {
     let state = view.state;
-    let waiting = |why: &str| Blocked::Waiting(why.to_owned());
-    let manual = |why| Err(Blocked::Manual(why, name.clone()));
+    let waiting = |cause: &str| Blocked::Waiting(cause.to_owned());
+    let manual = |cause| Err(Blocked::Manual(cause, name.clone()));
     let report = view
         .fresh(name)
         .ok_or_else(|| waiting("the member is unreachable"))?;
@@ -198,9 +198,9 @@ fn next_request(view: &ClusterView, name: &MemberName) -> Result<Command, Blocke
 }
 
 fn require_idle(state: &ClusterState, name: &MemberName) -> Result<(), Blocked> {
-    let why = match state.open_requests().first() {
+    let cause = match state.open_requests().first() {
         Some(request) if request.is_repair() => return Err(Blocked::InProgress),
-        Some(_) => "another request is open",
+        Some(_) => "another operation is in progress",
         None if state.pause.is_some() => "the cluster is paused",
         None if state.maintenance.contains_key(name) => "the member is in maintenance",
         None if state
@@ -208,11 +208,11 @@ fn require_idle(state: &ClusterState, name: &MemberName) -> Result<(), Blocked> 
             .as_ref()
             .is_some_and(|restore| restore.is_open()) =>
         {
-            "a restore is open"
+            "a restore is in progress"
         }
         None => return Ok(()),
     };
-    Err(Blocked::Waiting(why.to_owned()))
+    Err(Blocked::Waiting(cause.to_owned()))
 }
 
 fn switchover(view: &ClusterView, index: u64) -> Result<RequestKind, String> {
@@ -272,8 +272,8 @@ fn next_attempt(
         };
         if !kind.moves_primary() && matches!(earlier.step, Step::Ended(RequestOutcome::Done { .. }))
         {
-            let why = "the rebuilt copy is corrupt too, so check the hardware first";
-            return Err(Blocked::Manual(why, name.clone()));
+            let cause = "the rebuilt copy is corrupt too, so check the hardware first";
+            return Err(Blocked::Manual(cause, name.clone()));
         }
         let age = |now: u64| Duration::from_millis(now.abs_diff(earlier.at_unix_ms));
         if view.wall_unix_ms.is_some_and(|now| age(now) < RETRY_AFTER) {
@@ -282,8 +282,8 @@ fn next_attempt(
             ));
         }
     }
-    let why = "the repair failed repeatedly (see `clusterctl history`)";
-    Err(Blocked::Manual(why, name.clone()))
+    let cause = "the repair failed repeatedly (see `clusterctl history`)";
+    Err(Blocked::Manual(cause, name.clone()))
 }
 
 fn is_verified(view: &ClusterView, name: &MemberName, index: u64) -> bool {

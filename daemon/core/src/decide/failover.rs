@@ -1,4 +1,4 @@
-//! Rules: the primary is lost; who succeeds; when clients may come in.
+//! Leader rules for failover: detecting a lost primary, choosing its successor, and activating it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,17 +24,18 @@ use super::restore;
 use super::sync_standbys::sync_standbys;
 use super::{give_way, pause, rollback};
 
-/// Why an epoch is revoked whose holder stopped renewing its lease.
+/// The recorded cause for revoking an epoch whose primary stopped renewing its lease.
 pub const PRIMARY_SILENT: &str = "primary-silent";
 
-/// So many failovers within ten minutes slow the next one down. Source: hazards G6.
+/// This many failovers within ten minutes delay the next one.
 pub const FLAPPING: usize = 3;
 
-/// A reported timeline further above the ledger's highest than this is no reason to skip: each
-/// number skipped is a file that the candidate has to write.
+/// Reported timelines further than this above the ledger's highest are ignored, because the
+/// candidate must write a history file for every timeline id that is skipped.
 const TIMELINES_SKIPPED: u32 = 100;
 
-/// The holder has not renewed for `D − K_soft − S`, and was granted at least 4R ago.
+/// Revokes the epoch if the primary has not renewed its lease for `suspect_after`, and the grant is
+/// at least four renewal intervals old.
 pub fn primary_lost(view: &ClusterView) -> Verdict {
     let Some(reign) = view.state.granted() else {
         return Verdict::Pass;
@@ -47,8 +48,8 @@ pub fn primary_lost(view: &ClusterView) -> Verdict {
     if view.state.pause.is_some() {
         return Verdict::Wait(Reason::Paused);
     }
-    // After several failovers in a row the primary gets its whole lease to come back. Beyond that it
-    // has stopped itself, and a cluster without a primary is never held up [G6].
+    // After repeated failovers the primary gets its whole lease to recover. Once the lease has
+    // expired it has stopped itself, so waiting longer would only prolong the outage.
     if view.recent_grants.len() >= FLAPPING && view.base_age <= view.times.lease {
         return Verdict::Wait(Reason::Flapping(view.recent_grants.len()));
     }
@@ -61,7 +62,7 @@ pub fn primary_lost(view: &ClusterView) -> Verdict {
     )
 }
 
-/// The newest epoch has ended (or there was none): choose and grant.
+/// Chooses a primary and grants it the next epoch, if no epoch is currently granted.
 pub fn succession(view: &ClusterView) -> Verdict {
     if view.state.system_identifier.is_none()
         || view.state.granted().is_some()
@@ -77,72 +78,73 @@ pub fn succession(view: &ClusterView) -> Verdict {
     if let Some(waiting) = restore::awaited(view) {
         return Verdict::Wait(waiting);
     }
-    let mut found = assess(view);
+    let mut assessment = assess(view);
     if is_paused {
-        found.candidates.retain(|candidate| candidate.was_primary);
-        if found.candidates.is_empty() {
+        assessment.candidates.retain(|candidate| candidate.was_primary);
+        if assessment.candidates.is_empty() {
             return Verdict::Wait(Reason::Paused);
         }
     }
     let forced = forced_target(view);
-    if let Some(waiting) = must_wait_for_seals(view, &found, forced.as_ref().map(|it| it.to)) {
+    if let Some(waiting) = must_wait_for_seals(view, &assessment, forced.as_ref().map(|request| request.to)) {
         return Verdict::Wait(waiting);
     }
     if let Some(asked) = &forced
-        && let Some(forced) = force(view, &found, asked)
+        && let Some(forced) = force(view, &assessment, asked)
     {
-        return grant_when_lease_allows(view, forced.0, &found, Some(forced.1));
+        return grant_when_lease_allows(view, forced.0, &assessment, Some(forced.1));
     }
-    prefer(view, &mut found, wanted.as_ref());
+    prefer(view, &mut assessment, wanted.as_ref());
     if view.state.settings.mode != Mode::Async
-        && let Some(verdict) = must_not_lose(view, &found)
+        && let Some(verdict) = must_not_lose(view, &assessment)
     {
         return verdict;
     }
-    match found.candidates.first() {
+    match assessment.candidates.first() {
         Some(best) => {
             let chosen = best.clone();
-            let loss = expected_loss(view, &found, &chosen);
-            grant_when_lease_allows(view, chosen, &found, loss)
+            let loss = expected_loss(view, &assessment, &chosen);
+            grant_when_lease_allows(view, chosen, &assessment, loss)
         }
-        None if !found.unsealed.is_empty() => Verdict::Wait(Reason::Sealing(found.unsealed)),
-        None => Verdict::Wait(Reason::NoCandidate(found.refused)),
+        None if !assessment.unsealed.is_empty() => Verdict::Wait(Reason::Sealing(assessment.unsealed)),
+        None => Verdict::Wait(Reason::NoCandidate(assessment.refused)),
     }
 }
 
-/// Outside `async`: a live rule that is not blocked, or a candidate that lacks something the best
-/// sealed member has, and what is done about it.
-fn must_not_lose(view: &ClusterView, found: &Assessment) -> Option<Verdict> {
-    let missing = rule::missing(view.state, &known_seals(view, found));
+/// Prevents the loss of acknowledged commits in the synchronous modes: waits until the seals block
+/// every live sync quorum, and fast-forwards a candidate that is behind the most advanced member.
+fn must_not_lose(view: &ClusterView, assessment: &Assessment) -> Option<Verdict> {
+    let missing = rule::missing(view.state, &known_seals(view, assessment));
     if !missing.is_empty() {
-        let heard: Vec<MemberName> = found
+        let reachable: Vec<MemberName> = assessment
             .unsealed
             .iter()
             .filter(|name| missing.contains(name))
             .cloned()
             .collect();
-        return Some(Verdict::Wait(if heard.is_empty() {
+        return Some(Verdict::Wait(if reachable.is_empty() {
             Reason::MissingMembers(missing.into_iter().collect())
         } else {
-            Reason::Sealing(heard)
+            Reason::Sealing(reachable)
         }));
     }
-    let (first, best) = (found.candidates.first()?, found.best?);
-    (first.position < best).then(|| fast_forward(view, found, first, best))
+    let (first, best) = (assessment.candidates.first()?, assessment.best?);
+    (first.position < best).then(|| fast_forward(view, assessment, first, best))
 }
 
-/// The candidate fetches the rest from the best one, which may not be promoted itself.
+/// Makes the candidate fetch missing WAL from the most advanced member, which may itself be
+/// ineligible.
 fn fast_forward(
     view: &ClusterView,
-    found: &Assessment,
+    assessment: &Assessment,
     candidate: &Candidate,
     best: Position,
 ) -> Verdict {
-    let source = found.sealed.iter().find(|seal| {
+    let source = assessment.sealed.iter().find(|seal| {
         seal.is_running && view.state.ledger.position(seal.timeline, seal.end) == Some(best)
     });
     let Some(source) = source else {
-        return Verdict::Wait(Reason::NoCandidate(found.refused.clone()));
+        return Verdict::Wait(Reason::NoCandidate(assessment.refused.clone()));
     };
     let wanted = FastForward {
         target: view.state.epoch().next(),
@@ -159,11 +161,11 @@ fn fast_forward(
     propose(Command::FastForward(Box::new(wanted)), reason)
 }
 
-/// Q: the seals on a timeline of the ledger. Any other server has left the cluster's history.
-fn known_seals(view: &ClusterView, found: &Assessment) -> Vec<SealReport> {
+/// The seals on a timeline in the ledger. Any other server has left the cluster's history.
+fn known_seals(view: &ClusterView, assessment: &Assessment) -> Vec<SealReport> {
     let ledger = &view.state.ledger;
     let is_known = |seal: &&SealReport| ledger.position(seal.timeline, seal.end).is_some();
-    found.sealed.iter().filter(is_known).cloned().collect()
+    assessment.sealed.iter().filter(is_known).cloned().collect()
 }
 
 /// The target of an open request that moves the primary.
@@ -182,23 +184,23 @@ fn wanted_target(view: &ClusterView) -> Option<MemberName> {
         })
 }
 
-/// The primary was taken away because somebody asked: also a request taken back since then, and also
-/// a paused cluster, gets one again.
+/// Whether the epoch ended on an operator's request. The cluster then gets a new primary even if it
+/// is paused or the request has since been cancelled.
 fn was_ended_by_request(view: &ClusterView) -> bool {
     let is_promoted_cluster = view.state.standby_leader.is_some();
-    let because = view
+    let cause = view
         .state
         .reign
         .as_ref()
         .and_then(|reign| reign.ended_because.as_deref());
     is_promoted_cluster
-        || because.is_some_and(|because| RequestKind::MOVING_VERBS.contains(&because))
+        || cause.is_some_and(|cause| RequestKind::MOVING_VERBS.contains(&cause))
 }
 
-/// A forced failover that is under way: loss was accepted for it.
+/// A forced failover in progress, for which the operator has accepted data loss.
 struct Forced<'a> {
     to: &'a MemberName,
-    /// Who asked, and why.
+    /// Who requested it, and why.
     by: &'a str,
 }
 
@@ -220,25 +222,26 @@ fn forced_target<'a>(view: &ClusterView<'a>) -> Option<Forced<'a>> {
         })
 }
 
-/// How many times longer the target of a hand-over is waited for than anybody else.
+/// Multiplier on `seal_patience` when waiting for the requested target of a switchover.
 ///
-/// Source: measured. On a machine with four times more work than it can do a seal took 1.2 to 1.5 s,
-/// with a patience of 1 s, and two of three hand-overs went to a member nobody had named.
+/// Measured on a host overloaded fourfold: sealing took 1.2 to 1.5 s, and with a 1 s timeout two of
+/// three switchovers went to another member.
 const PATIENCE_FOR_THE_WANTED: u32 = 3;
 
-/// How long a member that has everything waits for those that are to confirm its commits.
+/// How long a fully caught-up candidate waits for its future synchronous standbys to seal.
 ///
-/// Source: measured. A running standby seals 60 to 90 ms after the end of an epoch; a rule that is
-/// changed twice instead costs 150 to 300 ms.
+/// Measured: a running standby seals 60 to 90 ms after the epoch ends, while adding it later takes
+/// two sync quorum changes and 150 to 300 ms.
 const PATIENCE_FOR_CONFIRMERS: Duration = Duration::from_millis(400);
 
-/// Sealing costs nothing while the lease runs; after that it is bounded by patience.
+/// Whether to wait for more seals. Waiting is free until the old lease expires; after that it is
+/// limited by `seal_patience`.
 fn must_wait_for_seals(
     view: &ClusterView,
-    found: &Assessment,
+    assessment: &Assessment,
     forced: Option<&MemberName>,
 ) -> Option<Reason> {
-    if forced.is_some_and(|name| found.sealed.iter().any(|seal| seal.member == *name)) {
+    if forced.is_some_and(|name| assessment.sealed.iter().any(|seal| seal.member == *name)) {
         return None;
     }
     if let Some(silent) = rollback::awaited_reports(view) {
@@ -246,65 +249,66 @@ fn must_wait_for_seals(
     }
     let longest = view.state.settings.seal_patience() * PATIENCE_FOR_THE_WANTED;
     if view.ended_age < longest
-        && let Some(fetching) = fetching(view, found)
+        && let Some(fetching) = fetching(view, assessment)
     {
         return Some(fetching);
     }
-    // A leader of a moment ago has not heard everybody yet.
+    // A newly elected leader does not have every member's report yet.
     if view.leading_for < view.fresh_within()
         && let Some(wanted) = wanted_target(view).filter(|name| view.fresh(name).is_none())
     {
         return Some(Reason::Sealing(vec![wanted]));
     }
-    if found.unsealed.is_empty() {
+    if assessment.unsealed.is_empty() {
         return None;
     }
-    // The former primary's own end is the most anybody can have of its reign: who has it all, or is
-    // it, need not wait for the others.
-    let former_end = found
+    // No member can have more WAL than the former primary, so a candidate that has reached that
+    // position need not wait for the other seals.
+    let former_end = assessment
         .former_end
         .filter(|_| give_way::holder_is_unfit(view).is_none());
     let accepts_stopped = !give_way::prefers_running(view);
-    let has_it_all = former_end.is_some_and(|end| {
-        found.candidates.iter().any(|candidate| {
+    let is_caught_up = former_end.is_some_and(|end| {
+        assessment.candidates.iter().any(|candidate| {
             candidate.position >= end
                 && (candidate.seal.is_running || accepts_stopped)
                 && !view.is_corrupt(&candidate.seal.member)
         }) && wanted_target(view).is_none_or(|wanted| {
-            found
+            assessment
                 .candidates
                 .iter()
                 .any(|candidate| candidate.seal.member == wanted)
         })
     });
-    if has_it_all && (has_confirmers(view, found) || view.ended_age >= PATIENCE_FOR_CONFIRMERS) {
+    if is_caught_up && (has_confirmers(view, assessment) || view.ended_age >= PATIENCE_FOR_CONFIRMERS) {
         return None;
     }
-    let mut patience = view.state.settings.seal_patience();
-    // An operator named it, it has everything, and it is heard: somebody else would be a hand-over
-    // that failed.
-    if wanted_target(view).is_some_and(|wanted| found.unsealed.contains(&wanted)) {
-        patience *= PATIENCE_FOR_THE_WANTED;
+    let mut timeout = view.state.settings.seal_patience();
+    // The requested target is reachable. Wait longer for it, because promoting another member would
+    // fail the switchover.
+    if wanted_target(view).is_some_and(|wanted| assessment.unsealed.contains(&wanted)) {
+        timeout *= PATIENCE_FOR_THE_WANTED;
     }
-    let is_over = view.ended_age >= patience && (view.lease_waited_out || is_released(view));
-    (!is_over).then(|| Reason::Sealing(found.unsealed.clone()))
+    let is_over = view.ended_age >= timeout && (view.lease_waited_out || is_released(view));
+    (!is_over).then(|| Reason::Sealing(assessment.unsealed.clone()))
 }
 
-/// The candidate has no seal while it fetches what another has more. It was chosen because that one is promoted only when
-/// nobody else can be: before it has fetched, or is not heard any more, nobody else is looked for.
-fn fetching(view: &ClusterView, found: &Assessment) -> Option<Reason> {
+/// Waits for a candidate that is fast-forwarding and has no seal in the meantime. Its source is
+/// only a last resort, so no other member is chosen until the candidate finishes or becomes
+/// unreachable.
+fn fetching(view: &ClusterView, assessment: &Assessment) -> Option<Reason> {
     let wanted = view.state.fast_forward.as_ref()?;
-    let is_sealed = found.sealed.iter().any(|seal| seal.member == wanted.member);
-    let is_at_it = wanted.target == view.state.epoch().next()
+    let is_sealed = assessment.sealed.iter().any(|seal| seal.member == wanted.member);
+    let is_in_progress = wanted.target == view.state.epoch().next()
         && !is_sealed
         && view.fresh(&wanted.member)?.incarnation == Some(wanted.incarnation);
-    is_at_it.then(|| Reason::FastForward(wanted.member.clone(), wanted.from.clone()))
+    is_in_progress.then(|| Reason::FastForward(wanted.member.clone(), wanted.from.clone()))
 }
 
-/// The next primary's first rule names sealed members only, and one it does not name joins by two more
-/// changes: as many as confirm a commit are worth a moment.
-fn has_confirmers(view: &ClusterView, found: &Assessment) -> bool {
-    let Some(chosen) = found.candidates.first() else {
+/// Whether enough future synchronous standbys have sealed. The first sync quorum lists only sealed
+/// members, and adding one later takes two more changes.
+fn has_confirmers(view: &ClusterView, assessment: &Assessment) -> bool {
+    let Some(chosen) = assessment.candidates.first() else {
         return true;
     };
     let wanted = view.state.settings.wanted_k() as usize;
@@ -314,8 +318,8 @@ fn has_confirmers(view: &ClusterView, found: &Assessment) -> bool {
             && view.state.sync_priority(name) > 0
             && report.is_some_and(|report| matches!(report.postgres, PostgresStatus::Standby(_)))
     };
-    let sealed = found.sealed.iter().filter(|seal| is_standby(&seal.member));
-    sealed.count() >= wanted || !found.unsealed.iter().any(is_standby)
+    let sealed = assessment.sealed.iter().filter(|seal| is_standby(&seal.member));
+    sealed.count() >= wanted || !assessment.unsealed.iter().any(is_standby)
 }
 
 fn is_released(view: &ClusterView) -> bool {
@@ -325,64 +329,65 @@ fn is_released(view: &ClusterView) -> bool {
         .is_none_or(|reign| reign.phase == Phase::Released)
 }
 
-/// Puts the wanted member first, if it is as good as the best, or can fetch what it lacks: a primary goes on writing a
-/// record or two after its last commit, and who seals first misses them.
-fn prefer(view: &ClusterView, found: &mut Assessment, wanted: Option<&MemberName>) {
-    let (Some(wanted), Some(best)) = (wanted, found.candidates.first()) else {
+/// Moves the requested member to the front if it is at the best position or can fetch what it
+/// lacks. A primary writes a few records after its last commit, which a standby that seals early
+/// misses.
+fn prefer(view: &ClusterView, assessment: &mut Assessment, wanted: Option<&MemberName>) {
+    let (Some(wanted), Some(best)) = (wanted, assessment.candidates.first()) else {
         return;
     };
     let best = best.position;
     let has_best = |seal: &SealReport| {
         seal.is_running && view.state.ledger.position(seal.timeline, seal.end) == Some(best)
     };
-    // In `async` nobody fetches anything.
-    let can_fetch = view.state.settings.mode != Mode::Async && found.sealed.iter().any(has_best);
-    let will_do = |position: Position| {
+    // There is no fast-forward in `async` mode.
+    let can_fetch = view.state.settings.mode != Mode::Async && assessment.sealed.iter().any(has_best);
+    let is_acceptable = |position: Position| {
         let is_near = position.epoch == best.epoch
             && best.end.0.saturating_sub(position.end.0) <= requests::SWITCHOVER_LAG;
         position >= best || can_fetch && is_near
     };
-    if let Some(place) = found
+    if let Some(index) = assessment
         .candidates
         .iter()
-        .position(|candidate| candidate.seal.member == *wanted && will_do(candidate.position))
+        .position(|candidate| candidate.seal.member == *wanted && is_acceptable(candidate.position))
     {
-        found.candidates[..=place].rotate_right(1);
+        assessment.candidates[..=index].rotate_right(1);
     }
 }
 
-/// A forced failover takes its target whatever is lost, as long as it sealed; who took the loss and what
-/// is known of it is recorded.
+/// The target of a forced failover, once it has sealed, with a description of who accepted the data
+/// loss and what may be lost.
 fn force(
     view: &ClusterView,
-    found: &Assessment,
-    asked: &Forced<'_>,
+    assessment: &Assessment,
+    request: &Forced<'_>,
 ) -> Option<(Candidate, String)> {
-    let seal = found.sealed.iter().find(|seal| seal.member == *asked.to)?;
+    let seal = assessment.sealed.iter().find(|seal| seal.member == *request.to)?;
     let position = view.state.ledger.position(seal.timeline, seal.end)?;
-    let best = found.best?;
+    let best = assessment.best?;
     let missing = match view.state.settings.mode {
         Mode::Async => BTreeSet::new(),
-        Mode::Sync | Mode::Strict => rule::missing(view.state, &known_seals(view, found)),
+        Mode::Sync | Mode::Strict => rule::missing(view.state, &known_seals(view, assessment)),
     };
-    let from = format!("{} of epoch {}", seal.end, position.epoch);
+    let from = format!("{} in epoch {}", seal.end, position.epoch);
     let mut loss = if !missing.is_empty() {
         let missing: Vec<&str> = missing.iter().map(MemberName::as_str).collect();
         format!(
-            "whatever was acknowledged behind {from} and is only on {}",
+            "commits acknowledged after {from} that exist only on {}",
             missing.join(", ")
         )
     } else if position < best {
         format!(
-            "everything between {from} and {} of epoch {}",
+            "all WAL between {from} and {} in epoch {}",
             best.end, best.epoch
         )
     } else {
-        "nothing more than the other sealed members have".to_owned()
+        "nothing that the other reachable members have".to_owned()
     };
     let behind = known_lag(view, seal, best);
     if behind > 0 {
-        loss = format!("{loss}; at least {behind} bytes more were reported");
+        loss = format!("{loss}; at least {behind} bytes of reported WAL are missing");
     }
     let candidate = Candidate {
         seal: seal.clone(),
@@ -391,40 +396,43 @@ fn force(
         was_primary: false,
         is_held: false,
     };
-    Some((candidate, format!("forced by {}: {loss}", asked.by)))
+    Some((candidate, format!("forced by {}: {loss}", request.by)))
 }
 
-/// A primary's report is of a look this long before it arrives, at most, on hosts that are not overloaded.
+/// The maximum age of the data in a primary's report when it arrives, on hosts that are not
+/// overloaded.
 const LOOKED_BEFORE: Duration = Duration::from_millis(500);
 
-/// In `async`: what is known to exist elsewhere and the chosen one lacks, and since when the last primary may
-/// have acknowledged what nobody else ever had. Nothing once its own end is known and was reached.
-fn expected_loss(view: &ClusterView, found: &Assessment, chosen: &Candidate) -> Option<String> {
+/// Describes the possible data loss of a failover in `async` mode: the WAL that the candidate is
+/// known to lack, and the period in which the old primary may have acknowledged unreplicated
+/// commits. `None` if the candidate has reached the old primary's end of WAL.
+fn expected_loss(view: &ClusterView, assessment: &Assessment, chosen: &Candidate) -> Option<String> {
     let reign = view.state.own_reign();
     let reign = reign.filter(|_| view.state.settings.mode == Mode::Async)?;
     let has = |end: Option<Position>| end.is_some_and(|end| chosen.position >= end);
-    if has(found.former_end) && has(found.best) {
+    if has(assessment.former_end) && has(assessment.best) {
         return None;
     }
-    let silent = match view.reports.get(&reign.holder) {
+    let period = match view.reports.get(&reign.holder) {
         Some(seen) => {
             let tenths = (seen.age + LOOKED_BEFORE).as_millis().div_ceil(100);
             format!("in the last {}.{} s", tenths / 10, tenths % 10)
         }
-        None => "since it was last heard".to_owned(),
+        None => "since its last report".to_owned(),
     };
-    let unheard = format!("what {} acknowledged {silent}", reign.holder);
-    Some(match known_lag(view, &chosen.seal, found.best?) {
-        0 => unheard,
-        behind => format!("at least {behind} bytes that had been reported, and {unheard}"),
+    let unreported = format!("commits that {} acknowledged {period}", reign.holder);
+    Some(match known_lag(view, &chosen.seal, assessment.best?) {
+        0 => unreported,
+        behind => format!("at least {behind} bytes of reported WAL, and {unreported}"),
     })
 }
 
-/// DESIGN section 6, take over: released, or waited out, or the same member again.
+/// Grants the epoch once the old lease is released or has expired, or immediately to the former
+/// primary (`docs/internals/design.md`, section 6).
 fn grant_when_lease_allows(
     view: &ClusterView,
     chosen: Candidate,
-    found: &Assessment,
+    assessment: &Assessment,
     loss: Option<String>,
 ) -> Verdict {
     let is_same = chosen.was_primary;
@@ -438,7 +446,7 @@ fn grant_when_lease_allows(
         Some(_) => Reason::Chosen(member),
     };
     propose(
-        Command::Grant(Box::new(make_grant(view, chosen, found, loss))),
+        Command::Grant(Box::new(make_grant(view, chosen, assessment, loss))),
         reason,
     )
 }
@@ -446,7 +454,7 @@ fn grant_when_lease_allows(
 fn make_grant(
     view: &ClusterView,
     chosen: Candidate,
-    found: &Assessment,
+    assessment: &Assessment,
     loss: Option<String>,
 ) -> Grant {
     let state = view.state;
@@ -455,7 +463,7 @@ fn make_grant(
         .own_reign()
         .and_then(|reign| reign.ended_because.clone());
     let reason = match (ended, &state.standby_leader) {
-        (Some(because), _) => because,
+        (Some(cause), _) => cause,
         (None, Some(_)) => "promote-cluster".to_owned(),
         (None, None) => "first-primary".to_owned(),
     };
@@ -466,16 +474,16 @@ fn make_grant(
         timeline: next_timeline(view),
         parent: chosen.seal.timeline,
         start: chosen.seal.end,
-        first_rule: first_rule(view, epoch, &chosen.seal, found),
-        sealed: known_seals(view, found),
+        first_rule: first_rule(view, epoch, &chosen.seal, assessment),
+        sealed: known_seals(view, assessment),
         live: state.live_rules.iter().map(|rule| rule.id).collect(),
         reason,
         loss,
     }
 }
 
-/// A number that nobody has used as far as is known, also not a server that somebody promoted by
-/// hand: its timeline is in no ledger, and would be taken for the granted one [D2].
+/// A timeline id that no member is known to have used. A server that was promoted manually has a
+/// timeline outside the ledger, which must not be mistaken for the granted one.
 fn next_timeline(view: &ClusterView) -> TimelineId {
     let highest = view.state.ledger.highest();
     let system = view.state.system_identifier;
@@ -489,7 +497,7 @@ fn next_timeline(view: &ClusterView) -> TimelineId {
         .next()
 }
 
-/// Every timeline a member shows.
+/// Every timeline in a member's report.
 fn timelines_of(report: &MemberReport) -> impl Iterator<Item = TimelineId> {
     let (one, other) = match &report.postgres {
         PostgresStatus::Stopped(stopped) => (
@@ -509,28 +517,32 @@ fn timelines_of(report: &MemberReport) -> impl Iterator<Item = TimelineId> {
     one.into_iter().chain(other).chain(sealed)
 }
 
-/// In `async` nobody confirms. Elsewhere k is kept with whoever of Q is on the candidate's line,
-/// at worst with nobody: then writes wait until others join, or the protocol degrades. After a restore the others
-/// keep what they had as it is until its primary is open, however well it fits.
-fn first_rule(view: &ClusterView, epoch: Epoch, chosen: &SealReport, found: &Assessment) -> Rule {
+/// The first sync quorum of the new epoch; empty in `async` mode.
+///
+/// Otherwise it keeps the configured `k` and lists the sealed members whose WAL is a prefix of the
+/// candidate's. If there are too few, commits block until others join or replication degrades.
+/// During a restore, members with pre-restore data are left out even if their WAL matches, because
+/// they keep that data untouched until the new primary is activated.
+fn first_rule(view: &ClusterView, epoch: Epoch, chosen: &SealReport, assessment: &Assessment) -> Rule {
     let state = view.state;
     let k = state.settings.wanted_k();
     let start = (chosen.timeline, chosen.end);
-    let is_of_before = |seal: &SealReport| {
-        let restore = state.restore.as_ref().filter(|it| it.is_open());
+    let is_pre_restore = |seal: &SealReport| {
+        let restore = state.restore.as_ref().filter(|restore| restore.is_open());
         let trunk = state.trunk.as_ref().filter(|_| restore.is_some());
         let at = state.ledger.position(seal.timeline, seal.end);
         trunk.is_some_and(|trunk| at.is_none_or(|at| at.epoch <= trunk.after))
     };
-    let may_confirm = |seal: &&SealReport| {
+    let is_eligible = |seal: &&SealReport| {
         k > 0
-            && !is_of_before(seal)
+            && !is_pre_restore(seal)
             && seal.member != chosen.member
             && state.sync_priority(&seal.member) > 0
             && rule::is_on_line(&state.ledger, (seal.timeline, seal.end), start)
     };
-    let sealed: Vec<&SealReport> = found.sealed.iter().filter(may_confirm).collect();
-    // One that is stopped, or starts, would be waited for first and taken out of the rule next.
+    let sealed: Vec<&SealReport> = assessment.sealed.iter().filter(is_eligible).collect();
+    // List stopped or starting members only if needed: the primary would first wait for them and
+    // then have to remove them.
     let running = sealed.iter().filter(|seal| seal.is_running).count();
     let is_named = |seal: &&&SealReport| seal.is_running || running < k as usize;
     Rule {
@@ -545,7 +557,8 @@ fn first_rule(view: &ClusterView, epoch: Epoch, chosen: &SealReport, found: &Ass
     }
 }
 
-/// Promoted: the first rule is satisfied at the fork, clients may come in.
+/// Activates the epoch, which admits clients, once the first sync quorum has flushed WAL up to the
+/// promotion.
 pub fn activation(view: &ClusterView) -> Verdict {
     let Some(reign) = view.state.granted() else {
         return Verdict::Pass;

@@ -1,23 +1,24 @@
-//! When a primary must stop, and whether its lease is still wanted, seen from its own side.
+//! The primary's side of fencing: whether to keep renewing the lease, and when storage failures
+//! force it to stop.
 
 use crate::model::view::MemberView;
 use crate::model::{Epoch, PostgresStatus, Reign};
 
-/// The reign this member holds with this very data directory, as applied here.
+/// The epoch granted to this member's current incarnation, according to the local cluster state.
 pub fn held<'a>(view: &MemberView<'a>) -> Option<&'a Reign> {
     view.state.granted().filter(|reign| {
         reign.holder == *view.me && Some(reign.incarnation) == view.durable.incarnation
     })
 }
 
-/// Whether the lease thread should renew, and for which epoch.
+/// The epoch whose lease should be renewed, if any.
 ///
-/// Not when the Grant is used up and there is no PostgreSQL under it any more, nor when the storage
-/// does not take writes [H6].
+/// Renewal stops when the PostgreSQL that used the grant is gone, or its storage does not accept
+/// writes.
 pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
     if !view.truth_is_current || view.durable.used > view.state.epoch() {
-        // Just restarted: go on with the reign the guard was last armed for; the leader knows
-        // whether it still stands.
+        // The daemon has just restarted. Keep renewing the epoch that the guard was last armed for;
+        // the leader refuses if it has ended.
         let used = view.durable.used;
         let is_alive = view.set.armed == Some(used) && !view.set.is_empty;
         return (is_alive && cannot_write(view).is_none()).then_some(used);
@@ -32,7 +33,7 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
     if view.durable.used < reign.epoch {
         return Some(reign.epoch);
     }
-    // Used: only while the PostgreSQL that used it is there.
+    // The grant is used: renew only while the PostgreSQL that used it is running.
     let is_alive = match view.postgres {
         PostgresStatus::Primary(_)
         | PostgresStatus::Standby(_)
@@ -50,7 +51,7 @@ pub fn wants_renewal(view: &MemberView) -> Option<Epoch> {
     is_alive.then_some(reign.epoch)
 }
 
-/// Why the storage cannot be trusted with a primary, if so.
+/// The write probe that disqualifies this member as primary, if any.
 pub fn cannot_write(view: &MemberView) -> Option<CannotWrite> {
     if !matches!(
         view.postgres,
@@ -74,7 +75,7 @@ pub fn cannot_write(view: &MemberView) -> Option<CannotWrite> {
     })
 }
 
-/// A durable probe beyond its limit.
+/// A write probe that has not succeeded within `probe_limit`.
 #[derive(Clone, Copy, Debug)]
 pub struct CannotWrite {
     what: &'static str,
@@ -82,13 +83,14 @@ pub struct CannotWrite {
 }
 
 impl CannotWrite {
-    /// The same words every time, as the reason for which an epoch ended: metrics count them.
+    /// The recorded cause for ending the epoch. It contains no duration, because metrics count
+    /// epochs by this text.
     pub fn why(self) -> String {
         format!("{} does not work", self.what)
     }
 
-    /// With the time.
+    /// The failure and its duration.
     pub fn details(self) -> String {
-        format!("{} has not worked for {} ms", self.what, self.for_ms)
+        format!("{} has been failing for {} ms", self.what, self.for_ms)
     }
 }

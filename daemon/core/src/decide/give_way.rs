@@ -1,7 +1,7 @@
-//! A member that cannot be promoted soon gives way to one that can.
+//! Falls back to another candidate when a member cannot be promoted soon.
 //!
-//! Leaving a seal out of a Grant is always safe: it is the same as not having received it. If the
-//! other seals block every live rule, WAL that only this member has was never acknowledged.
+//! Leaving a seal out of a grant is always safe: it is the same as not having received it. If the
+//! other seals block every live sync quorum, WAL that only this member has was never acknowledged.
 
 use std::time::Duration;
 
@@ -17,14 +17,15 @@ use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 use super::sync_standbys::REPLICATION_LOST;
 
-/// Why an epoch is revoked whose holder was not promoted in time.
+/// The recorded cause for revoking an epoch whose holder was not promoted in time.
 pub const PROMOTION_STALLED: &str = "promotion-stalled";
 
-/// The deadline where giving way has a cost: an operator chose the member, `async` mode would lose
-/// commits, or the promotion itself has begun. The default of Patroni's `primary_start_timeout`.
+/// The deadline when falling back has a cost: an operator chose the member, `async` mode would lose
+/// commits, or the promotion itself has begun. Equal to the default of Patroni's
+/// `primary_start_timeout`.
 const LONG_LIMIT: Duration = Duration::from_secs(300);
 
-/// Rule: revokes a Grant whose holder is late, if another member is ready.
+/// Leader rule: revokes a grant whose holder is late, if another member is ready.
 pub fn promotion_stalled(view: &ClusterView) -> Verdict {
     let Some(reign) = view.state.granted().filter(|reign| reign.fork.is_none()) else {
         return Verdict::Pass;
@@ -77,16 +78,17 @@ fn deadline(view: &ClusterView, reign: &Reign, report: &MemberReport) -> Duratio
 pub(super) fn holder_is_unfit(view: &ClusterView) -> Option<&'static str> {
     let epoch = view.state.own_reign()?;
     match epoch.ended_because.as_deref()? {
-        // A record that it wrote after the drain must not bring it back.
-        "switchover" if view.is_corrupt(&epoch.holder) => Some("its data is corrupt"),
-        REPLICATION_LOST => Some("it alone had lost its standbys"),
+        // A WAL record written after the drain must not make it the best candidate again.
+        "switchover" if view.is_corrupt(&epoch.holder) => Some("has corrupt data"),
+        REPLICATION_LOST => Some("lost replication to its standbys"),
         PROMOTION_STALLED => Some(NOT_IN_TIME),
         _ => None,
     }
 }
 
-/// Whether a running standby goes before a member that has more WAL but must recover first. A
-/// planned move also keeps the commits that did not wait for a standby, and so does `async` mode.
+/// Whether a running standby is preferred to a member that has more WAL but must recover first. Not
+/// in a planned operation or in `async` mode, which also preserve commits that did not wait for a
+/// standby.
 pub(super) fn prefers_running(view: &ClusterView) -> bool {
     let cause = view.state.own_reign();
     let cause = cause.and_then(|reign| reign.ended_because.as_deref());
@@ -96,7 +98,7 @@ pub(super) fn prefers_running(view: &ClusterView) -> bool {
         && cause.is_some_and(|cause| !RequestKind::MOVING_VERBS.contains(&cause))
 }
 
-/// The assessment without members that should give way, if it still has a safe candidate.
+/// The assessment without the members that should be skipped, if it still has a safe candidate.
 pub(super) fn without_unfit(view: &ClusterView, all: &Assessment) -> Option<Assessment> {
     let holder = &view.state.own_reign()?.holder;
     let unfit = |seal: &SealReport| holder_is_unfit(view).filter(|_| seal.member == *holder);
@@ -117,7 +119,8 @@ pub(super) fn without_unfit(view: &ClusterView, all: &Assessment) -> Option<Asse
         .or_else(|| without(view, all, unfit))
 }
 
-/// The assessment in which no member is promoted, or asked for WAL, that `skip` gives a reason for.
+/// The assessment in which members that `skip` returns a cause for are neither promoted nor used as
+/// a WAL source.
 fn without(
     view: &ClusterView,
     all: &Assessment,
@@ -127,23 +130,23 @@ fn without(
     let position = |seal: &SealReport| view.state.ledger.position(seal.timeline, seal.end);
     let others = all.sealed.iter().filter(|seal| skip(seal).is_none());
     let best = others.filter_map(position).max()?;
-    let mut found = all.clone();
-    // A seal that is not ahead of the others still helps to block the live rules.
-    found
+    let mut assessment = all.clone();
+    // A seal that is not ahead of the others still helps to block the live sync quorums.
+    assessment
         .sealed
         .retain(|seal| is_async || position(seal) <= Some(best));
-    if !is_async && !missing(view.state, &found.sealed).is_empty() {
+    if !is_async && !missing(view.state, &assessment.sealed).is_empty() {
         return None;
     }
-    let mut found = judge_all(view, found);
-    found
+    let mut assessment = judge_all(view, assessment);
+    assessment
         .candidates
         .retain(|candidate| skip(&candidate.seal).is_none());
     for seal in &all.sealed {
-        let is_listed = found.refused.iter().any(|(name, _)| *name == seal.member);
-        if let Some(why) = skip(seal).filter(|_| !is_listed) {
-            found.refused.push((seal.member.clone(), why.to_owned()));
+        let is_listed = assessment.refused.iter().any(|(name, _)| *name == seal.member);
+        if let Some(cause) = skip(seal).filter(|_| !is_listed) {
+            assessment.refused.push((seal.member.clone(), cause.to_owned()));
         }
     }
-    (!found.candidates.is_empty()).then_some(found)
+    (!assessment.candidates.is_empty()).then_some(assessment)
 }

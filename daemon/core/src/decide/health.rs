@@ -1,11 +1,11 @@
-//! What the leader reports when no rule has anything to do.
+//! The health summary that the leader reports when no rule applies.
 
 use crate::model::view::ClusterView;
 use crate::model::{MemberKind, MemberReport, PostgresStatus};
 
 use super::reason::Reason;
 
-/// Names every member that is failing, if there is one.
+/// Lists the unhealthy members; `None` if there are none.
 pub(super) fn degraded(view: &ClusterView) -> Option<Reason> {
     let members = view.state.members.iter();
     let failing: Vec<_> = members

@@ -1,9 +1,8 @@
-//! How much may be lost: now, without harm; and what an operator has to know when the cluster will
-//! not fail over because an acknowledged write may be missing. Words and numbers; nothing decides by
-//! them.
+//! Fault tolerance, and what is at risk when a failover is blocked. For display only.
 //!
-//! Source: hazards 4.2. The two numbers of a rule (n − k, k − 1) hold when everybody is well; here
-//! they are counted over who is, over every live rule, and never more than the votes allow.
+//! A sync quorum of `k` out of `n` tolerates `n - k` lost standbys without blocking commits, and `k
+//! - 1` lost together with the primary without data loss. Here these numbers are computed from the
+//! healthy members, over every live sync quorum, and capped by the Raft quorum.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,38 +15,38 @@ use crate::model::{MemberName, MemberReport, Rule};
 use super::candidate::{Assessment, assess, known_lag};
 use super::restore::awaited;
 
-/// What may be lost now, whoever it hits.
+/// How many members the cluster can lose now, in the worst case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Survivable {
-    /// Standbys lost at once while writes go on without a change of the rule; none: writes wait
-    /// already, or there is no primary.
+    /// Standbys that can fail at once without blocking commits or changing the sync quorum. `None`
+    /// if commits are already blocked or there is no primary.
     pub standbys: Option<u32>,
-    /// Standbys lost together with the primary, and a successor is still proven to have every
-    /// acknowledged write; none: not even the primary alone.
+    /// Standbys that can fail together with the primary while a successor still provably has every
+    /// acknowledged commit. `None` if even the loss of the primary alone is not tolerated.
     pub with_primary: Option<u32>,
-    /// The rule alone would allow more of the first; the votes do not.
+    /// `standbys` is limited by the Raft quorum rather than the sync quorum.
     pub votes_limit_standbys: bool,
-    /// The rule alone would allow more of the second; the votes do not.
+    /// `with_primary` is limited by the Raft quorum rather than the sync quorum.
     pub votes_limit_with_primary: bool,
 }
 
-/// Counts both. `confirm`: the standbys that confirm commits now.
-pub fn survivable(view: &ClusterView, confirm: &BTreeSet<MemberName>) -> Survivable {
+/// Computes the fault tolerance, given the standbys that currently acknowledge commits.
+pub fn survivable(view: &ClusterView, acknowledging: &BTreeSet<MemberName>) -> Survivable {
     let state = view.state;
     let Some(reign) = state.granted() else {
         return Survivable::default();
     };
-    let heard = heard_standbys(view, &reign.holder);
+    let reachable = heard_standbys(view, &reign.holder);
     let spare = spare_votes(view);
-    let of_reign = state.live_rules.iter();
-    let of_reign: Vec<&Rule> = of_reign.filter(|rule| rule.epoch == reign.epoch).collect();
-    // While rules change PostgreSQL may go by any of them.
-    let by_rule = of_reign
+    let of_epoch = state.live_rules.iter();
+    let of_epoch: Vec<&Rule> = of_epoch.filter(|rule| rule.epoch == reign.epoch).collect();
+    // During a change, PostgreSQL may apply any of the live sync quorums.
+    let by_rule = of_epoch
         .iter()
         .map(|rule| match rule.k {
-            0 => signed(heard.len()),
+            0 => signed(reachable.len()),
             k => {
-                let named = rule.set.keys().filter(|name| confirm.contains(*name));
+                let named = rule.set.keys().filter(|name| acknowledging.contains(*name));
                 signed(named.count()) - i64::from(k)
             }
         })
@@ -56,9 +55,9 @@ pub fn survivable(view: &ClusterView, confirm: &BTreeSet<MemberName>) -> Surviva
     let standbys = by_rule.min(spare);
     let together = match state.settings.mode {
         Mode::Async => -1,
-        Mode::Sync | Mode::Strict => together(view, &heard),
+        Mode::Sync | Mode::Strict => together(view, &reachable),
     };
-    // The primary's own vote is among those lost.
+    // The primary's own vote is lost too.
     let with_primary = together.min(spare - 1);
     Survivable {
         standbys: (by_rule >= 0).then(|| unsigned(standbys)),
@@ -68,10 +67,10 @@ pub fn survivable(view: &ClusterView, confirm: &BTreeSet<MemberName>) -> Surviva
     }
 }
 
-/// How many of `heard` may be lost with the primary so that the rest blocks every live rule and one
-/// of them can be promoted; below 0: none.
-fn together(view: &ClusterView, heard: &[&MemberReport]) -> i64 {
-    let promotable = heard
+/// How many reachable standbys can fail with the primary while the rest still block every live sync
+/// quorum and include a candidate. Negative if the primary alone cannot fail.
+fn together(view: &ClusterView, reachable: &[&MemberReport]) -> i64 {
+    let promotable = reachable
         .iter()
         .filter(|report| report.not_promotable.is_empty())
         .filter(|report| {
@@ -80,14 +79,14 @@ fn together(view: &ClusterView, heard: &[&MemberReport]) -> i64 {
         });
     let spare_candidates = signed(promotable.count()) - 1;
     let rules = demanding(&view.state.live_rules);
-    let by_rules = rules.iter().map(|rule| spare_seals(rule, heard));
+    let by_rules = rules.iter().map(|rule| spare_seals(rule, reachable));
     by_rules.fold(spare_candidates, i64::min)
 }
 
-/// How many more of `heard` could seal than `rule` needs; negative if there are too few.
-pub(super) fn spare_seals(rule: &Rule, heard: &[&MemberReport]) -> i64 {
-    let in_both = heard.iter().filter(|report| is_named(rule, report)).count();
-    // |S ∩ Q| ≥ |S| − k + 1
+/// How many more reachable standbys could seal than `rule` needs; negative if there are too few.
+pub(super) fn spare_seals(rule: &Rule, reachable: &[&MemberReport]) -> i64 {
+    let in_both = reachable.iter().filter(|report| is_named(rule, report)).count();
+    // Blocking a quorum of k out of n takes n - k + 1 seals.
     signed(in_both) + i64::from(rule.k) - 1 - signed(rule.set.len())
 }
 
@@ -96,7 +95,8 @@ pub(super) fn is_named(rule: &Rule, report: &MemberReport) -> bool {
     rule.set.get(&report.member).copied() == report.incarnation
 }
 
-/// The reports of standbys with the data directory that Raft knows, heard lately: who could seal.
+/// The reports of the standbys that could seal: reachable, not busy, and with the incarnation
+/// recorded in the cluster state.
 pub(super) fn heard_standbys<'a>(
     view: &ClusterView<'a>,
     holder: &MemberName,
@@ -114,8 +114,8 @@ pub(super) fn heard_standbys<'a>(
         .collect()
 }
 
-/// Voters that may go before the group cannot decide any more; below 0: it cannot already. Without
-/// limit while the voters are not known.
+/// How many voters can fail before the Raft quorum is lost; negative if it is already lost.
+/// Unlimited while the voters are unknown.
 fn spare_votes(view: &ClusterView) -> i64 {
     if view.voters.is_empty() {
         return i64::MAX;
@@ -138,41 +138,39 @@ fn unsigned(count: i64) -> u32 {
 }
 
 impl Survivable {
-    /// Both numbers in words: without the primary, and with it.
+    /// Two sentences for operators: the tolerance for losing standbys, and for losing the primary.
     pub fn sentences(&self, mode: Mode) -> [String; 2] {
         let votes = |limits: bool| {
             if limits {
-                " (the votes allow no more)"
+                " (limited by the Raft quorum)"
             } else {
                 ""
             }
         };
         let first = match self.standbys {
-            None => "writes wait, or there is no primary".to_owned(),
-            Some(0) => "no standby may be lost, or writes wait".to_owned(),
-            Some(1) => "1 standby may be lost and writes go on".to_owned(),
-            Some(more) => format!("{more} standbys may be lost and writes go on"),
+            None => "commits are blocked, or there is no primary".to_owned(),
+            Some(0) => "the next standby failure may block commits".to_owned(),
+            Some(1) => "commits continue if 1 standby fails".to_owned(),
+            Some(more) => format!("commits continue if {more} standbys fail"),
         };
         let second = match (self.with_primary, mode) {
             (None, Mode::Async) => {
-                "a failover may lose acknowledged writes (mode async)".to_owned()
+                "a failover may lose acknowledged commits (mode async)".to_owned()
             }
             (None, _) if self.votes_limit_with_primary => {
-                "the primary may not be lost: no quorum would remain".to_owned()
+                "no automatic failover if the primary fails: too few voters would remain".to_owned()
             }
             (None, Mode::Sync | Mode::Strict) => {
-                "the primary may not be lost: nobody is proven to have every acknowledged write"
+                "no automatic failover if the primary fails: no candidate is known to have \
+                 every acknowledged commit"
                     .to_owned()
             }
-            (Some(0), _) => "the primary may be lost, no standby with it, without losing an \
-                             acknowledged write"
+            (Some(0), _) => "no data loss if only the primary fails"
                 .to_owned(),
-            (Some(1), _) => "the primary and 1 standby may be lost at once without losing an \
-                             acknowledged write"
+            (Some(1), _) => "no data loss if the primary and 1 standby fail together"
                 .to_owned(),
             (Some(more), _) => format!(
-                "the primary and {more} standbys may be lost at once without losing an \
-                 acknowledged write"
+                "no data loss if the primary and {more} standbys fail together"
             ),
         };
         [
@@ -182,53 +180,54 @@ impl Survivable {
     }
 }
 
-/// Why nobody is promoted although somebody could be: an acknowledged write may be missing.
+/// A failover that is blocked because it could lose acknowledged commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Blocked {
-    /// Whose word is missing, and when each was last heard; none: not since this leader leads.
+    /// The members whose seals are needed, each with the age of its last report; `None` if this
+    /// leader has received none.
     pub missing: Vec<(MemberName, Option<Duration>)>,
-    /// What may be lost if somebody is promoted without them, as a sentence.
+    /// A description of what a forced failover could lose.
     pub at_risk: String,
-    /// Who has the most of those that are there; none: nobody has sealed.
+    /// The best sealed member; `None` if no member has sealed.
     pub to: Option<MemberName>,
 }
 
 impl Blocked {
-    /// The command that overrides it, and records what may be lost.
+    /// The command that forces the failover and records the possible data loss.
     pub fn command(&self) -> Option<String> {
         let to = self.to.as_ref()?;
         Some(format!("clusterctl failover --to {to} --reason \"…\""))
     }
 }
 
-/// What an operator has to know while the cluster waits for members that may hold the only copy of an
-/// acknowledged write; none: it does not wait for that.
+/// Describes the blocked failover, if the cluster is waiting for members that may hold the only
+/// copy of an acknowledged commit.
 pub fn blocked(view: &ClusterView) -> Option<Blocked> {
     let state = view.state;
     let is_between = state.granted().is_none() && state.reign.is_some();
-    // After a restore something else is waited for, and says so itself.
+    // A restore waits for other conditions and reports them itself.
     if !is_between || state.settings.mode == Mode::Async || awaited(view).is_some() {
         return None;
     }
-    let found = assess(view);
+    let assessment = assess(view);
     let ledger = &state.ledger;
-    let sealed: Vec<_> = found
+    let sealed: Vec<_> = assessment
         .sealed
         .iter()
         .filter(|seal| ledger.position(seal.timeline, seal.end).is_some())
         .cloned()
         .collect();
     let missing = rule::missing(state, &sealed);
-    // One that is heard and has not sealed yet is not missing: it is waited for.
-    if missing.is_empty() || found.unsealed.iter().any(|name| missing.contains(name)) {
+    // A reachable member that has not sealed yet will do so shortly and does not count as missing.
+    if missing.is_empty() || assessment.unsealed.iter().any(|name| missing.contains(name)) {
         return None;
     }
-    let (to, at_risk) = at_risk(view, &found, &missing);
-    let heard = |name: &MemberName| view.reports.get(name).map(|seen| seen.age);
+    let (to, at_risk) = at_risk(view, &assessment, &missing);
+    let report_age = |name: &MemberName| view.reports.get(name).map(|seen| seen.age);
     Some(Blocked {
         missing: missing
             .iter()
-            .map(|name| (name.clone(), heard(name)))
+            .map(|name| (name.clone(), report_age(name)))
             .collect(),
         at_risk,
         to,
@@ -237,31 +236,31 @@ pub fn blocked(view: &ClusterView) -> Option<Blocked> {
 
 fn at_risk(
     view: &ClusterView,
-    found: &Assessment,
+    assessment: &Assessment,
     missing: &BTreeSet<MemberName>,
 ) -> (Option<MemberName>, String) {
     let names: Vec<&str> = missing.iter().map(MemberName::as_str).collect();
     let names = names.join(", ");
     let ledger = &view.state.ledger;
-    let candidate = found.candidates.first().map(|it| &it.seal);
+    let candidate = assessment.candidates.first().map(|candidate| &candidate.seal);
     let best = || {
-        let known = found.sealed.iter();
+        let known = assessment.sealed.iter();
         known.max_by_key(|seal| ledger.position(seal.timeline, seal.end))
     };
     let Some((seal, position)) = candidate
         .or_else(best)
         .and_then(|seal| Some((seal, ledger.position(seal.timeline, seal.end)?)))
     else {
-        let text = format!("every acknowledged write: only {names} may have them");
+        let text = format!("all acknowledged commits, which may exist only on {names}");
         return (None, text);
     };
     let mut text = format!(
-        "writes acknowledged behind {} of epoch {}, which only {names} may have",
+        "commits acknowledged after {} in epoch {}, which may exist only on {names}",
         seal.end, position.epoch
     );
-    let behind = known_lag(view, seal, found.best.unwrap_or(position));
+    let behind = known_lag(view, seal, assessment.best.unwrap_or(position));
     if behind > 0 {
-        text = format!("{text}; at least {behind} bytes more were reported before");
+        text = format!("{text}; at least {behind} bytes of reported WAL are missing");
     }
     (Some(seal.member.clone()), text)
 }

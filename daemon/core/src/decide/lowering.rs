@@ -1,19 +1,20 @@
-//! Lower values of the five parameters that recovery does not lower (`max_connections` and its like).
+//! Lowers the five parameters, such as `max_connections`, that a standby must not set below the
+//! value recorded in WAL.
 //!
-//! Every start of ours begins with recovery, and recovery refuses less than WAL has recorded. So the
-//! primary records it, in one run without clients, when it is restarted in place [L1]:
+//! Every start begins in recovery, which refuses a lower value. The primary therefore records the
+//! new value in single-user mode during a restart in place:
 //!
-//! 1. [`stop`]: it stops cleanly and gives its epoch back. Killed before that is done, it starts as
-//!    ever, and nothing is lowered.
-//! 2. [`waits_for_grant`]: it stays stopped until it is granted again. Started, it would be in recovery,
-//!    and its WAL no longer ended as a primary's does.
-//! 3. [`record`]: under the Grant `postgres --single` runs. Killed in it, or before step 4 is done, it
-//!    gives the Grant back, because its WAL does not end where the Grant starts, and the next one starts
-//!    behind the records. If somebody else is granted meanwhile they are the end of a dead branch,
-//!    nobody was told of a commit in them, and a rewind takes them away.
-//! 4. [`start`]: it is promoted from behind the records, and `Promoted` tells that as the fork.
+//! 1. [`stop`]: it shuts down cleanly and releases its epoch. If it is killed first, it restarts
+//!    normally and nothing is lowered.
+//! 2. [`waits_for_grant`]: it stays stopped until it is granted again. A start would put it in
+//!    recovery, and its WAL would no longer end like a cleanly stopped primary's.
+//! 3. [`record`]: `postgres --single` runs under the grant. If it is killed before step 4
+//!    completes, it releases the grant, because its WAL no longer ends at the grant's start LSN;
+//!    the next grant starts after the new records. If another member is granted instead, a rewind
+//!    removes the records, which contain no acknowledged commit.
+//! 4. [`start`]: it is promoted after the new records, and `Promoted` reports that LSN as the fork.
 //!
-//! On any other member the run would make a second history of one timeline.
+//! On any other member, the single-user run would create a second history of the same timeline.
 
 use std::time::Duration;
 
@@ -27,8 +28,8 @@ use super::member::{Action, MemberVerdict, act, idle};
 use super::reason::Reason;
 use super::rolling::list;
 
-/// How long a primary that was stopped to record lower values waits for its next Grant. Judgement: as
-/// long as the leader waits for a member that an operator named; a Grant takes a moment.
+/// How long a primary that was stopped to lower parameters waits for its next grant. About as long
+/// as the leader waits for a requested target; a grant normally arrives much sooner.
 const GRANT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long the leader waits for the checkpoint and clean shutdown of a planned restart. Clients are
@@ -54,16 +55,16 @@ pub fn stop(view: &MemberView, reign: &Reign, primary: &Primary) -> Option<Membe
     Some(act(Action::StopToLower { epoch }, reason))
 }
 
-/// The leader's view of the same: the primary stops by itself for this request.
+/// Whether the leader can expect the primary to shut down by itself for this request.
 pub fn stops(view: &ClusterView, request: &Request) -> bool {
     let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
         return false;
     };
-    // However old its report is: whether it is silent is another rule's question.
+    // The report may be stale: another rule detects an unreachable primary.
     let will_stop = view.reports.get(&reign.holder).is_none_or(|seen| {
         let mut pending = seen.report.pending_restart().iter();
         let lowers =
-            pending.any(|it| it.is_held) || seen.report.postgres == PostgresStatus::Stopping;
+            pending.any(|parameter| parameter.is_held) || seen.report.postgres == PostgresStatus::Stopping;
         seen.report.health.feature_version >= Some(CLEAN_RESTART)
             || lowers && view.state.never_promoted(&reign.holder).is_none()
     });
@@ -79,8 +80,8 @@ fn restarts(request: &Request, primary: &MemberName) -> bool {
     is_restart && matches!(&request.step, Step::Moving { to } if to == primary)
 }
 
-/// Whether a stopped, sealed server stays stopped because it may soon be granted again. Not while
-/// anybody fetches WAL, and not for ever: one that is not granted may be needed by others.
+/// Whether a stopped, sealed server stays stopped because it expects the next grant. The wait is
+/// limited, and ends during a fast-forward, because other members may need its WAL.
 pub fn waits_for_grant(view: &MemberView) -> bool {
     view.lowering.is_some_and(|lowering| {
         lowering.run == LoweringRun::Due
@@ -90,18 +91,18 @@ pub fn waits_for_grant(view: &MemberView) -> bool {
     })
 }
 
-/// The run itself: under a valid Grant, after a clean stop as a primary, with the very data directory
-/// that was primary in the epoch before, its WAL ending on that epoch's timeline.
+/// Runs `postgres --single`. This requires a valid grant, a clean shutdown as primary, the
+/// incarnation that held the previous epoch, and WAL that ends on that epoch's timeline.
 pub fn record(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Option<MemberVerdict> {
-    let lowering = of_reign(view, reign).filter(|it| it.run == LoweringRun::Due)?;
+    let lowering = of_reign(view, reign).filter(|lowering| lowering.run == LoweringRun::Due)?;
     let (epoch, start) = (reign.epoch, reign.start);
     let own = view.state.ledger.of_epoch(lowering.epoch)?;
     let granted = view.state.ledger.of_epoch(epoch)?;
-    let is_its_own = own.member == *view.me
+    let was_previous_primary = own.member == *view.me
         && Some(own.incarnation) == view.durable.incarnation
         && own.timeline == stopped.checkpoint_timeline
         && own.timeline == granted.parent;
-    if !is_its_own || !stopped.clean || stopped.was_in_recovery {
+    if !was_previous_primary || !stopped.clean || stopped.was_in_recovery {
         return None;
     }
     if !view.holder.may_promote(epoch, view.now, &view.times) {
@@ -115,8 +116,8 @@ pub fn record(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Option<Mem
     Some(act(run, Reason::LowerParameters(epoch)))
 }
 
-/// Where the WAL of a granted member must end: where it ended when it was granted, or behind what it has
-/// recorded since.
+/// The LSN at which a granted member's WAL must end: the grant's start LSN, or the end of the
+/// single-user run.
 pub fn start(view: &MemberView, reign: &Reign) -> Lsn {
     match of_reign(view, reign).map(|lowering| lowering.run) {
         Some(LoweringRun::Recorded(end)) => end,
@@ -124,7 +125,7 @@ pub fn start(view: &MemberView, reign: &Reign) -> Lsn {
     }
 }
 
-/// It was stopped in the epoch before this one.
+/// The lowering state, if the server was stopped in the immediately preceding epoch.
 fn of_reign<'a>(view: &MemberView<'a>, reign: &Reign) -> Option<&'a Lowering> {
     view.lowering
         .filter(|lowering| lowering.epoch.next() == reign.epoch)

@@ -1,5 +1,5 @@
-//! (assignment × PostgreSQL) → one action. Every member asks this several times a second, and at
-//! every event.
+//! Decisions of a member: compares the cluster state with the local PostgreSQL and returns one
+//! action. Evaluated several times a second and on every event.
 
 use std::time::Duration;
 
@@ -17,197 +17,199 @@ use super::pause::LEASE_EXPIRED;
 use super::reason::Reason;
 use super::{lowering, quarantine, rejoin, restore, seal, standby_cluster};
 
-/// How long a postmaster may give no answer before it counts as wedged. Judgement: longer than a
-/// checkpoint's stall on a busy disk, shorter than people wait.
+/// How long the postmaster may be unresponsive before it counts as hung. Longer than a checkpoint
+/// stall on a busy disk.
 pub const UNRESPONSIVE_LIMIT: Duration = Duration::from_secs(10);
 
-/// Where a standby that follows a primary gets its WAL.
+/// Where a standby gets its WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalFrom {
-    /// It streams.
+    /// Streaming replication only.
     Primary,
-    /// Also from the archive: the primary does not have all of it any more.
+    /// Streaming and the archive, because the primary no longer has all the WAL that is needed.
     Both,
-    /// Nothing is streamed.
+    /// The archive only.
     Archive,
 }
 
-/// One step towards what the truth asks for. Executed by `reconcile::act`; every one names the
-/// epoch it was decided in where that matters.
+/// One step towards the desired cluster state, executed by the daemon's reconcile loop. Where it
+/// matters, an action carries the epoch in which it was decided.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing now.
+    /// Do nothing.
     Idle,
-    /// Make the first data directory.
+    /// Run initdb to bootstrap the cluster.
     Initdb,
-    /// Take the data found here as the cluster's: give it an incarnation.
+    /// Adopt the existing data directory by giving it a new incarnation.
     Adopt,
-    /// Make `min_epoch` durable.
+    /// Persist `min_epoch`.
     Promise {
-        /// Its new value.
+        /// The new value.
         epoch: Epoch,
     },
-    /// Clear conninfo and restore_command; wait until no receiver process exists.
+    /// Clear `primary_conninfo` and `restore_command`, and wait for the WAL receiver to exit.
     Detach {
-        /// The epoch it is done for.
+        /// The target epoch.
         epoch: Epoch,
     },
-    /// Receive from another sealed member, under no sync name, until this position is replayed; then
-    /// detach and prove the end of WAL anew.
+    /// Stream asynchronously from another sealed member up to a position, then detach and seal
+    /// again.
     FastForward {
-        /// The sealed member that has more.
+        /// The sealed member that has more WAL.
         from: MemberName,
         /// The epoch both have sealed for.
         target: Epoch,
-        /// The last timeline there.
+        /// The source's latest timeline.
         timeline: TimelineId,
-        /// Where it ends.
+        /// The source's end of WAL.
         until: Lsn,
     },
-    /// Read the end of WAL from the files of a server that is stopped, or receives nothing and does not
-    /// replay what it has; keep it as the seal.
+    /// Seal by reading the end of WAL from `pg_wal`, on a server that is stopped, or detached with
+    /// its replay blocked.
     ReadEndOfWal {
-        /// The epoch it is sealed for.
+        /// The epoch to seal for.
         target: Epoch,
     },
-    /// End a pause and an apply delay: what lies here is needed. The delay is back when the member
-    /// follows again.
+    /// Lift a replay pause or apply delay. The delay applies again when the member next follows a
+    /// primary.
     ReplayEverything {
-        /// The epoch it is done for.
+        /// The target epoch.
         epoch: Epoch,
     },
     /// Start in recovery, without an upstream.
     StartSealed,
-    /// Generate conninfo for this upstream and reload.
+    /// Set `primary_conninfo` for this upstream and reload.
     Attach {
-        /// The primary.
+        /// The upstream member.
         to: MemberName,
-        /// Its epoch.
+        /// The primary's epoch.
         epoch: Epoch,
-        /// Who is asked for WAL.
+        /// The WAL sources to use.
         from: WalFrom,
     },
-    /// Stop a diverged standby cleanly, to be rewound.
+    /// Shut down a diverged standby cleanly, in preparation for a rewind.
     StopDiverged,
-    /// pg_rewind; a new incarnation.
+    /// Run `pg_rewind`, which creates a new incarnation.
     Rewind {
         /// The primary.
         from: MemberName,
-        /// Its epoch.
+        /// The primary's epoch.
         epoch: Epoch,
     },
-    /// pg_basebackup beside the old directory, verify, swap; a new incarnation.
+    /// Run `pg_basebackup` next to the old data directory, verify the copy and swap it in as a new
+    /// incarnation.
     Clone {
-        /// The primary.
+        /// The source member.
         from: MemberName,
-        /// Its epoch.
+        /// The primary's epoch.
         epoch: Epoch,
-        /// The request that asked for it.
+        /// The reinit request, if any.
         request: Option<RequestId>,
-        /// The old copy is removed first: two do not fit, and so many bytes are needed.
+        /// If set, the old data directory is removed first because both do not fit; holds the bytes
+        /// needed.
         in_place: Option<u64>,
     },
-    /// Make `used` durable, arm the guard, promote, check the timeline, put the signal back.
+    /// Persist `used`, arm the guard, promote, verify the timeline and recreate `standby.signal`.
     Promote {
         /// The granted epoch.
         epoch: Epoch,
-        /// The timeline it must get.
+        /// The timeline that the promotion must create.
         timeline: TimelineId,
-        /// The end of WAL it must start from.
+        /// The LSN at which WAL must end before the promotion.
         start: Lsn,
     },
-    /// Roles and slots after the promotion, before `Promoted`.
+    /// Set up roles and replication slots after the promotion, before reporting `Promoted`.
     Prepare {
-        /// The epoch.
+        /// The granted epoch.
         epoch: Epoch,
     },
-    /// Send this to the leader until it is applied.
+    /// Send this command to the leader until it is applied.
     Tell(Box<Command>),
-    /// Put `standby.signal` back under the running primary.
+    /// Recreate `standby.signal` under the running primary.
     RestoreSignal,
-    /// Let clients in.
+    /// Allow client connections.
     Open {
         /// The activated epoch.
         epoch: Epoch,
     },
-    /// Checkpoint, fence writers, end client sessions, wait until the target has everything.
+    /// Checkpoint, block writes, terminate client sessions and wait until the target has all WAL.
     Drain {
-        /// The request.
+        /// The switchover request.
         request: RequestId,
-        /// The target.
+        /// The switchover target.
         to: MemberName,
     },
-    /// Let clients in again after a hand-over was called off.
+    /// Allow client connections again after a cancelled switchover.
     Undrain,
     /// Checkpoint, then stop cleanly, so that a planned restart needs no crash recovery.
     StopForRestart {
-        /// The epoch it is primary in.
+        /// The primary's epoch.
         epoch: Epoch,
     },
     /// Checkpoint, then stop cleanly, so that lower values can be recorded before the next promotion.
     StopToLower {
-        /// The epoch it is primary in.
+        /// The primary's epoch.
         epoch: Epoch,
     },
-    /// `postgres --single`, which records lower values in WAL.
+    /// Run `postgres --single` to record lowered parameters in WAL.
     LowerParameters {
         /// The granted epoch.
         epoch: Epoch,
-        /// The timeline its WAL is on.
+        /// The current timeline.
         timeline: TimelineId,
-        /// Where its WAL ends before.
+        /// The end of WAL before the run.
         start: Lsn,
     },
-    /// Make `used` durable for this epoch.
+    /// Persist `used`, so that this epoch's grant can never be used again.
     MarkUsed {
-        /// The epoch.
+        /// The granted epoch.
         epoch: Epoch,
     },
-    /// Kill every process of this PostgreSQL, verified. If an epoch is held, `used` is made durable
-    /// first.
+    /// Kill all PostgreSQL processes and verify that they are gone. If an epoch is held, `used` is
+    /// persisted first.
     Fence {
-        /// Why, for the log.
+        /// The cause, for the log.
         why: String,
     },
-    /// Keep durably that this data is not the cluster's, then kill every process.
+    /// Durably mark the data directory as quarantined, then kill all PostgreSQL processes.
     Quarantine {
-        /// Why, for the log.
+        /// The cause, for the log.
         why: String,
     },
     /// Kill processes of this data directory that the guard did not start.
     KillForeign,
-    /// Stop and start a standby.
+    /// Restart a standby.
     RestartStandby {
-        /// The request; none: its replay is paused for a parameter that only a new start can raise.
+        /// The restart request; `None` if the restart raises a parameter that has paused replay.
         request: Option<RequestId>,
     },
-    /// Write the configuration again and reload.
+    /// Rewrite the configuration files and reload.
     Reload {
-        /// The request.
+        /// The reload request.
         request: RequestId,
     },
-    /// Stop, and move the data directory aside as it is: the cluster was restored.
+    /// Stop PostgreSQL and move the pre-restore data directory aside, unchanged.
     SetAside {
-        /// The restore.
+        /// The restore request.
         restore: RequestId,
     },
-    /// The restored copy becomes the data directory.
+    /// Install the restored copy as the data directory.
     TakeRestored {
-        /// Its life.
+        /// The incarnation of the restored copy.
         incarnation: Incarnation,
     },
-    /// Stop, and put back what was moved aside: the restore was undone.
+    /// Stop PostgreSQL and move the pre-restore data directory back, to undo a restore.
     TakeBack,
-    /// Remove what was moved aside.
+    /// Remove the pre-restore data directory.
     DropAside,
 }
 
-/// What to do and why.
+/// An action and its reason.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberVerdict {
-    /// The step.
+    /// The action to execute.
     pub action: Action,
-    /// Its reason.
+    /// Why the action was chosen.
     pub reason: Reason,
 }
 
@@ -219,7 +221,7 @@ pub(super) fn idle(reason: Reason) -> MemberVerdict {
     act(Action::Idle, reason)
 }
 
-/// What this member does next.
+/// Decides this member's next action.
 pub fn decide_member(view: &MemberView) -> MemberVerdict {
     let verdict = next_step(view);
     restore::clear_up(view, &verdict).unwrap_or(verdict)
@@ -236,7 +238,7 @@ fn next_step(view: &MemberView) -> MemberVerdict {
         return verdict;
     }
     if let Some(epoch) = armed_for_the_past(view) {
-        let why = "its processes belong to an epoch that is over".to_owned();
+        let why = "its processes belong to an epoch that has ended".to_owned();
         return act(Action::Fence { why }, Reason::Revoked(epoch));
     }
     if let Some(busy) = view.busy {
@@ -267,8 +269,8 @@ fn next_step(view: &MemberView) -> MemberVerdict {
         let (why, reason) = (why.to_owned(), Reason::Strayed(why.to_owned()));
         return act(Action::Quarantine { why }, reason);
     }
-    if let Some((end, had)) = quarantine::rolled_back(view) {
-        return act(Action::Adopt, Reason::RolledBack(end, had));
+    if let Some((end, reached)) = quarantine::rolled_back(view) {
+        return act(Action::Adopt, Reason::RolledBack(end, reached));
     }
     let is_held = view.state.granted().is_some() || quarantine::unreleased(view).is_some();
     if !is_held && let Some(verdict) = standby_cluster::follow(view) {
@@ -281,27 +283,29 @@ fn next_step(view: &MemberView) -> MemberVerdict {
     match reign.phase {
         Phase::Granted if is_holder => hold(view, reign),
         Phase::Granted if reign.fork.is_some() => rejoin::follow(view, reign),
-        // Granted to another and not promoted yet: stay sealed for that epoch.
+        // Another member is granted but not promoted yet: stay sealed for that epoch.
         Phase::Granted => seal::seal(view, reign.epoch),
         Phase::Revoked if is_holder => let_go(view, reign),
         Phase::Revoked | Phase::Released => seal::seal(view, reign.epoch.next()),
     }
 }
 
-/// Processes are armed for the epoch they are to be promoted in, and for no other. A promotion that was
-/// asked for may still end, however long PostgreSQL has not answered: nothing is promised before those
-/// processes are gone. Found by the simulation with clocks that jump: the guard had not ended them yet.
+/// The epoch that the guard is armed for, if this member no longer holds it.
+///
+/// A promotion that was requested may still complete, however long PostgreSQL has been
+/// unresponsive, so `min_epoch` must not be raised until those processes are gone. After a clock
+/// jump the guard may not have killed them yet.
 fn armed_for_the_past(view: &MemberView) -> Option<Epoch> {
     let armed = view.set.armed?;
     let is_own = |reign: &&Reign| reign.holder == *view.me && reign.epoch == armed;
-    // One's own that is revoked is let go, step by step.
+    // This member's own revoked epoch is released through the normal steps.
     match view.state.reign.as_ref().filter(is_own) {
         Some(_) => None,
         None => Some(armed),
     }
 }
 
-/// Just restarted: the applied truth may be old. Only the lease and the storage count.
+/// The daemon has just restarted and its cluster state may be stale, so it only enforces the lease.
 fn not_current(view: &MemberView) -> MemberVerdict {
     let PostgresStatus::Primary(_) = view.postgres else {
         return idle(Reason::NotCurrent);
@@ -314,7 +318,8 @@ fn not_current(view: &MemberView) -> MemberVerdict {
     idle(Reason::NotCurrent)
 }
 
-/// Out of recovery without the right to be: kill before anything else, busy or not.
+/// Kills a PostgreSQL that runs as primary without the right to. This takes precedence over
+/// everything else, including a long-running operation.
 fn must_stop(view: &MemberView) -> Option<MemberVerdict> {
     let PostgresStatus::Primary(primary) = view.postgres else {
         return None;
@@ -351,10 +356,10 @@ fn must_stop(view: &MemberView) -> Option<MemberVerdict> {
     if !view.holder.may_serve(reign.epoch, view.now, &view.times) {
         return fence("the lease has run out", Reason::LeaseLost(reign.epoch));
     }
-    cannot_write(view).and_then(|it| fence(&it.why(), Reason::CannotWrite(it.details())))
+    cannot_write(view).and_then(|failure| fence(&failure.why(), Reason::CannotWrite(failure.details())))
 }
 
-/// Another database lies here: nothing is done to it but on request.
+/// The data directory holds a foreign database, which is replaced only on request.
 fn not_ours(view: &MemberView, why: String) -> MemberVerdict {
     if let Some(reign) = quarantine::unreleased(view) {
         return give_back(view, reign.epoch, &why);
@@ -390,7 +395,8 @@ fn first_data(view: &MemberView) -> MemberVerdict {
     }
 }
 
-/// The Grant cannot be used (any more): used up durably, processes gone, then Release.
+/// Releases a grant that cannot be used: marks it used durably, kills all processes, then sends
+/// `Release`.
 fn give_back(view: &MemberView, epoch: Epoch, why: &str) -> MemberVerdict {
     let reason = Reason::GiveBack(epoch, why.to_owned());
     if view.durable.used < epoch {
@@ -415,7 +421,7 @@ fn give_back(view: &MemberView, epoch: Epoch, why: &str) -> MemberVerdict {
     act(Action::Tell(Box::new(release)), Reason::Released(epoch))
 }
 
-/// While the Release is on its way: the steps of sealing that start nothing.
+/// While `Release` is in flight, takes the sealing steps that do not start PostgreSQL.
 fn seal_meanwhile(view: &MemberView, epoch: Epoch) -> MemberVerdict {
     let verdict = seal::seal(view, epoch.next());
     match verdict.action {
@@ -424,7 +430,8 @@ fn seal_meanwhile(view: &MemberView, epoch: Epoch) -> MemberVerdict {
     }
 }
 
-/// Revoked: kill at once and release; then nobody waits.
+/// Kills PostgreSQL and releases a revoked epoch immediately, so that the leader need not wait for
+/// the lease to expire.
 fn let_go(view: &MemberView, reign: &Reign) -> MemberVerdict {
     give_back(
         view,
@@ -433,24 +440,25 @@ fn let_go(view: &MemberView, reign: &Reign) -> MemberVerdict {
     )
 }
 
-/// This member holds the newest epoch.
+/// The next action of the member that holds the latest epoch.
 fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
     let epoch = reign.epoch;
     if Some(reign.incarnation) != view.durable.incarnation {
         return give_back(
             view,
             epoch,
-            "the data directory is another one than was granted",
+            "the data directory was replaced after the grant",
         );
     }
     let is_used = view.durable.used >= epoch;
-    // A stopped primary promises while its Release is under way. That must not hide why it stopped.
+    // A stopped primary raises `min_epoch` while its `Release` is in flight. That must not hide why
+    // it stopped.
     let has_stopped = is_used && matches!(view.postgres, PostgresStatus::Stopped(_));
     if view.durable.min_epoch > epoch && !has_stopped {
         return give_back(view, epoch, "a newer epoch was promised");
     }
     match view.postgres {
-        // must_stop has checked grant, timeline and lease.
+        // `must_stop` has checked the grant, the timeline and the lease.
         PostgresStatus::Primary(primary) => serve(view, reign, primary),
         PostgresStatus::Standby(standby) if !is_used => promote(view, reign, standby),
         PostgresStatus::Stopped(_) if !is_used && !view.set.is_empty => leftovers(),
@@ -462,8 +470,8 @@ fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
         PostgresStatus::Unresponsive { for_ms, .. } => {
             let age = Duration::from_millis(*for_ms);
             match cannot_write(view) {
-                // Told at once: nobody has to wait until it is missed.
-                Some(it) => give_back(view, epoch, &it.why()),
+                // Release immediately, so that the leader need not wait for missed renewals.
+                Some(failure) => give_back(view, epoch, &failure.why()),
                 None if age < UNRESPONSIVE_LIMIT => idle(Reason::Unresponsive(age)),
                 None => give_back(view, epoch, "postgres-wedged"),
             }
@@ -472,8 +480,8 @@ fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
             give_back(view, epoch, "the promotion was interrupted")
         }
         PostgresStatus::Stopped(_) | PostgresStatus::Stopping => {
-            // Ended by ourselves, it has not crashed.
-            let gave_up = view.gave_up.filter(|(given, _)| *given == epoch);
+            // A server that the daemon stopped has not crashed.
+            let gave_up = view.gave_up.filter(|(stopped_epoch, _)| *stopped_epoch == epoch);
             let is_clean =
                 matches!(view.postgres, PostgresStatus::Stopped(stopped) if stopped.clean);
             let why = match (gave_up, &view.state.settings.standby_cluster) {
@@ -510,7 +518,7 @@ fn promote(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
     }
     let start = lowering::start(view, reign);
     if standby.proven_end() != start {
-        let why = format!("the end of WAL is {}, not {start}", standby.proven_end());
+        let why = format!("WAL ends at {}, expected {start}", standby.proven_end());
         return give_back(view, reign.epoch, &why);
     }
     if !view.holder.may_promote(reign.epoch, view.now, &view.times) {
@@ -526,14 +534,14 @@ fn promote(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
     )
 }
 
-/// The primary's own chores, most urgent first.
+/// The next action of a running primary, most urgent first.
 fn serve(view: &MemberView, reign: &Reign, primary: &Primary) -> MemberVerdict {
     let epoch = reign.epoch;
     if !primary.has_signal {
         return act(Action::RestoreSignal, Reason::RestoreSignal);
     }
     if let Some(remote) = &view.state.settings.standby_cluster {
-        // In order: then the other cluster gets everything there is.
+        // Shut down cleanly, so that the remote cluster receives all WAL.
         let reason = Reason::StepsDown(remote.to_string());
         return act(Action::StopToLower { epoch }, reason);
     }
@@ -542,15 +550,15 @@ fn serve(view: &MemberView, reign: &Reign, primary: &Primary) -> MemberVerdict {
             return act(Action::Prepare { epoch }, Reason::Preparing(epoch));
         }
         let Some(fork) = primary.fork else {
-            return idle(Reason::CannotTell("where the timeline began".to_owned()));
+            return idle(Reason::CannotTell("the start of the timeline is unknown".to_owned()));
         };
-        let told = Command::Promoted {
+        let promoted = Command::Promoted {
             epoch,
             member: view.me.clone(),
             fork,
         };
         return act(
-            Action::Tell(Box::new(told)),
+            Action::Tell(Box::new(promoted)),
             Reason::TellPromoted(epoch, fork),
         );
     }
@@ -575,7 +583,7 @@ fn serve(view: &MemberView, reign: &Reign, primary: &Primary) -> MemberVerdict {
     idle(Reason::Serving(epoch))
 }
 
-/// Draining for a switchover, or undoing it.
+/// Drains the primary for a switchover, or cancels the drain.
 fn hand_over(view: &MemberView) -> Option<MemberVerdict> {
     let wanted = view
         .state
@@ -583,7 +591,8 @@ fn hand_over(view: &MemberView) -> Option<MemberVerdict> {
         .filter(|request| matches!(request.kind, RequestKind::Switchover { .. }))
         .and_then(|request| match &request.step {
             Step::Drain { to } => Some((request.id.clone(), to.clone())),
-            // Whoever drained keeps clients out; a primary that came out of the move begins no drain.
+            // A drained primary keeps clients out, but the primary that results from the switchover
+            // must not start draining.
             Step::Moving { to } => view
                 .drained
                 .is_some()
@@ -606,7 +615,8 @@ fn hand_over(view: &MemberView) -> Option<MemberVerdict> {
     }
 }
 
-/// The oldest one, unless it is done: one after the other, as on a standby.
+/// The oldest open reload request, unless it is already done. Requests run one at a time, as on a
+/// standby.
 fn reload_request(view: &MemberView) -> Option<RequestId> {
     view.state
         .open_requests()
@@ -618,14 +628,14 @@ fn reload_request(view: &MemberView) -> Option<RequestId> {
         .map(|request| request.id.clone())
 }
 
-/// No postmaster, but processes: orphan backends of a crash, or a tool that an earlier life of this
-/// daemon started. Nothing is started beside them.
+/// Kills processes that remain without a postmaster: orphaned backends, or a tool started by a
+/// previous daemon process. PostgreSQL must not start while they exist.
 pub(super) fn leftovers() -> MemberVerdict {
-    let why = "processes are left without a server".to_owned();
+    let why = "processes remain without a postmaster".to_owned();
     act(Action::Fence { why }, Reason::Stopping)
 }
 
-/// A postmaster that answers nothing: wait, then kill it to start again.
+/// Waits for an unresponsive postmaster, then kills it so that it can be restarted.
 pub(super) fn unresponsive(for_ms: u64) -> MemberVerdict {
     let age = Duration::from_millis(for_ms);
     if age < UNRESPONSIVE_LIMIT {
@@ -633,7 +643,7 @@ pub(super) fn unresponsive(for_ms: u64) -> MemberVerdict {
     } else {
         act(
             Action::Fence {
-                why: "it does not answer".to_owned(),
+                why: "it is not responding".to_owned(),
             },
             Reason::Unresponsive(age),
         )

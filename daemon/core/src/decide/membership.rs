@@ -1,4 +1,4 @@
-//! Rules: members that come and go, and where Raft's leadership had better sit.
+//! Leader rules for Raft membership changes and the placement of Raft leadership.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use super::cluster::{Verdict, VoterChange, propose};
 use super::reason::Reason;
 use super::requests;
 
-/// Least time between two attempts to move the leadership. Source: DESIGN section 4.
+/// Minimum interval between attempts to move leadership (`docs/internals/design.md`, section 4).
 pub const ELECT_EVERY: Duration = Duration::from_secs(30);
 
-/// Nodes that are no member's any more go; hosts that come new, or back with an empty disk, are let in.
+/// Removes nodes that belong to no member, and adds new or replacement nodes.
 pub fn change(view: &ClusterView) -> Verdict {
     if let Some(node) = retired(view) {
         return Verdict::Voters(VoterChange::Remove(node), Reason::Retiring(node));
@@ -33,25 +33,26 @@ pub fn change(view: &ClusterView) -> Verdict {
     next.unwrap_or(Verdict::Pass)
 }
 
-/// A node of a member that was removed, or that was replaced before it had caught up.
+/// A node of a removed member, or a learner that was replaced before it caught up.
 fn retired(view: &ClusterView) -> Option<NodeId> {
     let learners = view.learners.iter().map(|(node, _)| node);
     let mut nodes = view.voters.iter().chain(learners).copied();
     nodes.find(|node| {
         let mut members = view.state.members.values();
-        !members.any(|it| it.node == *node || it.joining == Some(*node))
+        !members.any(|member| member.node == *node || member.joining == Some(*node))
     })
 }
 
-/// Learner, catch-up, vote: one of its own, or the one of the node it takes the place of.
+/// The next step for a joining node: add it as a learner, wait for it to catch up, then make it an
+/// additional or replacement voter.
 fn let_in(view: &ClusterView, name: &MemberName, member: &Member, new: NodeId) -> Verdict {
     let is_new = member.node == new;
     let reason = match is_new {
         true => Reason::Joining(name.clone()),
         false => Reason::Replacing(name.clone()),
     };
-    let votes = |node| view.voters.contains(&node);
-    if votes(new) && (is_new || !votes(member.node)) {
+    let is_voter = |node| view.voters.contains(&node);
+    if is_voter(new) && (is_new || !is_voter(member.node)) {
         return propose(
             Command::Replaced {
                 member: name.clone(),
@@ -60,7 +61,7 @@ fn let_in(view: &ClusterView, name: &MemberName, member: &Member, new: NodeId) -
         );
     }
     match view.learners.iter().find(|(node, _)| *node == new) {
-        None if !votes(new) => {
+        None if !is_voter(new) => {
             let peer = member.addresses.peer.clone();
             Verdict::Voters(VoterChange::AddLearner { node: new, peer }, reason)
         }
@@ -76,9 +77,11 @@ fn let_in(view: &ClusterView, name: &MemberName, member: &Member, new: NodeId) -
     }
 }
 
-/// Leadership prefers a member that is not the primary, and moves only while the primary's lease
-/// has plenty left. Not in the middle of a hand-over: its steps are timed by their leader, and would have no end if
-/// that changed again and again.
+/// Moves Raft leadership off the primary's host, but only while the primary's lease has ample time
+/// left.
+///
+/// It does not move during a switchover: step timeouts restart with each leader, so repeated moves
+/// could keep the switchover from ever ending.
 pub fn placement(view: &ClusterView) -> Verdict {
     if requests::is_handing_over(view) {
         return Verdict::Pass;
@@ -86,7 +89,7 @@ pub fn placement(view: &ClusterView) -> Verdict {
     let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
         return Verdict::Pass;
     };
-    let sits_on_primary = view
+    let leads_on_primary = view
         .state
         .members
         .get(&reign.holder)
@@ -94,7 +97,7 @@ pub fn placement(view: &ClusterView) -> Verdict {
     let is_too_soon = view.leading_for < Duration::from_secs(3)
         || view.elect_asked_age.is_some_and(|age| age < ELECT_EVERY);
     let lease_left = view.times.lease.saturating_sub(view.base_age);
-    if !sits_on_primary || is_too_soon || lease_left <= view.times.election() * 2 {
+    if !leads_on_primary || is_too_soon || lease_left <= view.times.election() * 2 {
         return Verdict::Pass;
     }
     let wanted = view

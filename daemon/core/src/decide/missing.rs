@@ -1,5 +1,6 @@
-//! Rule: that a promotion waits for members stands in the history, once for each of them, so that it can
-//! be said later since when it did; one that comes and goes must not push everything else out.
+//! Leader rule: records in the history which members block a failover.
+//!
+//! Each member is recorded once per epoch, so that a flapping member cannot flood the history.
 
 use crate::change::Command;
 use crate::model::missing::MissingTold;
@@ -9,25 +10,26 @@ use super::cluster::{Verdict, propose};
 use super::losses::blocked;
 use super::reason::Reason;
 
-/// Told once it has lasted a lease: what takes less is a failover under way.
+/// Records a blocked failover once it has lasted a full lease; a shorter wait is part of a normal
+/// failover.
 pub fn tell(view: &ClusterView) -> Verdict {
     if view.ended_age < view.times.lease {
         return Verdict::Pass;
     }
-    let Some(found) = blocked(view) else {
+    let Some(blockage) = blocked(view) else {
         return Verdict::Pass;
     };
-    let told = MissingTold {
+    let record = MissingTold {
         epoch: view.state.epoch(),
-        members: found.missing.into_iter().map(|(name, _)| name).collect(),
+        members: blockage.missing.into_iter().map(|(name, _)| name).collect(),
     };
     let before = view.state.missing_told.as_ref();
-    if before.is_some_and(|it| it.epoch == told.epoch && it.members.is_superset(&told.members)) {
+    if before.is_some_and(|previous| previous.epoch == record.epoch && previous.members.is_superset(&record.members)) {
         return Verdict::Pass;
     }
-    let names = told.members.iter().cloned().collect();
+    let names = record.members.iter().cloned().collect();
     propose(
-        Command::TellMissing(Box::new(told), found.at_risk),
+        Command::TellMissing(Box::new(record), blockage.at_risk),
         Reason::TellsMissing(names),
     )
 }

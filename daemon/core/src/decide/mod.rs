@@ -1,7 +1,8 @@
-//! What to do next: two pure questions, asked separately.
+//! Pure decision functions.
 //!
-//! [`decide_cluster`]: "what should the cluster look like?", asked by the Raft leader.
-//! [`decide_member`]: "what must my PostgreSQL do next to match?", asked by every member.
+//! The Raft leader calls [`decide_cluster`] to choose the next change to the cluster state. Every
+//! member calls [`decide_member`] to choose the next action that brings its PostgreSQL in line with
+//! that state.
 
 pub mod archive_only;
 pub mod backups;

@@ -1,10 +1,13 @@
-//! When the loops may rest: what of a report is news, and whether anything is under way. How long a rest is, is
-//! the loops' own; the simulation rests as they do, so that its clusters react no faster than real ones.
+//! Decides when the control loops must wake immediately and when they may poll slowly.
+//!
+//! The loops choose the intervals. The simulation uses the same predicates, so that simulated
+//! clusters react no faster than real ones.
 
 use crate::model::confirmation::{StandbySeen, SyncReport};
 use crate::model::{ClusterState, MemberReport, PostgresStatus};
 
-/// Whether the leader should look at once, and the member should tell at once, not at the next tick.
+/// Whether a report has changed enough to be sent and evaluated immediately instead of at the next
+/// tick.
 pub fn is_news(before: &MemberReport, now: &MemberReport) -> bool {
     let kind = |report: &MemberReport| std::mem::discriminant(&report.postgres);
     kind(before) != kind(now)
@@ -23,10 +26,10 @@ pub fn is_news(before: &MemberReport, now: &MemberReport) -> bool {
         || !confirms_alike(before, now)
 }
 
-/// What the leader decides on of a primary's commits is the same; ages alone are no news.
+/// Whether the synchronous replication status is unchanged, ignoring ages.
 fn confirms_alike(before: &MemberReport, now: &MemberReport) -> bool {
     match (commits(before), commits(now)) {
-        (Some((before, had_x)), Some((now, have_x))) => {
+        (Some((before, caught_up_before)), Some((now, caught_up_now))) => {
             let SyncReport {
                 epoch,
                 started_unix_ms,
@@ -35,7 +38,7 @@ fn confirms_alike(before: &MemberReport, now: &MemberReport) -> bool {
                 unusable,
                 standbys,
             } = before;
-            had_x == have_x
+            caught_up_before == caught_up_now
                 && *epoch == now.epoch
                 && *started_unix_ms == now.started_unix_ms
                 && *given == now.given
@@ -48,17 +51,18 @@ fn confirms_alike(before: &MemberReport, now: &MemberReport) -> bool {
     }
 }
 
-/// What a primary tells of its commits, and how many standbys have what the proven rule asks for.
+/// A primary's sync report, and how many standbys have flushed the LSN needed to activate the
+/// verified sync quorum.
 fn commits(report: &MemberReport) -> Option<(&SyncReport, usize)> {
     let sync = report.sync.as_ref()?;
     let PostgresStatus::Primary(primary) = &report.postgres else {
         return None;
     };
-    let has_x = sync.proven.map_or(0, |proven| {
+    let caught_up = sync.proven.map_or(0, |proven| {
         let senders = primary.senders.iter();
-        senders.filter(|it| it.flushed >= proven.x).count()
+        senders.filter(|sender| sender.flushed >= proven.x).count()
     });
-    Some((sync, has_x))
+    Some((sync, caught_up))
 }
 
 fn is_alike((before, now): (&StandbySeen, &StandbySeen)) -> bool {
@@ -78,20 +82,20 @@ fn is_alike((before, now): (&StandbySeen, &StandbySeen)) -> bool {
         && *has_failed == now.has_failed
 }
 
-/// Nothing is under way that the leader's next look would shorten.
+/// Whether the leader may poll slowly, because no failover or request is in progress.
 pub fn leader_may_rest(state: &ClusterState) -> bool {
     state.granted().is_some_and(|reign| reign.is_activated)
-        && !state.requests.values().any(|it| it.is_open())
+        && !state.requests.values().any(|request| request.is_open())
 }
 
-/// The same for a member, by the code of its latest verdict; none before its first.
+/// Whether a member may poll slowly, given the reason code of its latest verdict, if any.
 pub fn member_may_rest(state: &ClusterState, verdict: Option<&str>) -> bool {
     let is_open = state.granted().is_some_and(|reign| reign.is_activated);
-    let is_calm = verdict.is_some_and(|code| matches!(code, "serving" | "following" | "witness"));
+    let is_steady = verdict.is_some_and(|code| matches!(code, "serving" | "following" | "witness"));
     let is_parked = matches!(
         verdict,
         Some("stopped-in-pause" | "backing-off" | "rewind-needs-consent")
     );
-    (state.system_identifier.is_none() || is_parked || is_open && is_calm)
+    (state.system_identifier.is_none() || is_parked || is_open && is_steady)
         && state.moving_request().is_none()
 }

@@ -10,7 +10,7 @@ use super::failover::PRIMARY_SILENT;
 use super::member::{Action, MemberVerdict, idle};
 use super::reason::Reason;
 
-/// Why an epoch ended whose primary was stopped only because its lease ran out.
+/// The recorded cause for ending an epoch whose primary was stopped only because its lease expired.
 pub const LEASE_EXPIRED: &str = "lease-expired";
 
 /// The former primary that may be granted again during a pause.
@@ -55,7 +55,7 @@ impl PauseGuard {
     }
 }
 
-/// Whether a request, a Grant or an expired lease calls for this server.
+/// Whether a request, a grant or an expired lease requires this server to run.
 fn is_wanted(view: &MemberView) -> bool {
     let state = view.state;
     let holds_or_handed_over = |reign: &Reign| {

@@ -1,36 +1,36 @@
-//! What lies here and is not the cluster's: another database, or WAL that a server wrote without a
-//! Grant. Neither is started, sealed or counted.
+//! Detects data directories that must not be started, sealed or counted: a foreign database, or WAL
+//! written without a grant.
 //!
-//! The surprise: a timeline number proves nothing. A server that somebody promotes by hand takes the
-//! next free number, and so does the next Grant; the ledger alone would take one for the other.
+//! A timeline id alone proves nothing. A manually promoted server takes the next free id, and so
+//! does the next grant, so the ledger cannot tell them apart.
 
 use crate::model::view::MemberView;
 use crate::model::{Epoch, Lsn, Phase, PostgresStatus, Reign, TimelineId};
 
-/// This data directory belongs to another database system than the cluster's [K2], or is a copy of the
-/// cluster's that nobody made a member's: it may have been run out of recovery by anybody.
+/// Why the data directory is foreign, if it is: it has another system identifier, or is a copy that
+/// was never adopted and may have been run read-write.
 pub fn foreign_database(view: &MemberView) -> Option<String> {
     let (own, cluster) = (view.system_identifier?, view.state.system_identifier?);
     if own != cluster {
         return Some(format!(
-            "the data directory belongs to database system {own}, the cluster's is {cluster}: move \
-             it aside, or let it be replaced with `clusterctl reinit {}`",
+            "the data directory has system identifier {own}, but the cluster has {cluster}: \
+             move it away, or replace it with `clusterctl reinit {}`",
             view.me
         ));
     }
     let is_stopped = matches!(view.postgres, PostgresStatus::Stopped(_));
     (is_stopped && view.durable.incarnation.is_none()).then(|| {
         format!(
-            "the data directory holds a copy of the cluster's database that never was this \
-             member's: take it over while it streams (clusterd --take-over), move it aside, or let \
-             it be replaced with `clusterctl reinit {}`",
+            "the data directory is a copy of the cluster's database that clusterd has never \
+             managed: adopt it while it is streaming (clusterd --take-over), move it away, \
+             or replace it with `clusterctl reinit {}`",
             view.me
         )
     })
 }
 
-/// The server here was out of recovery without a Grant, as far as can be seen now [D2 I10]. What is
-/// seen is soon gone (the next start changes the control file), so it is made durable at once.
+/// Evidence that the server left recovery without a grant. The next start overwrites the control
+/// file, so the caller must persist the finding immediately.
 pub fn strayed(view: &MemberView) -> Option<&'static str> {
     view.state.reign.as_ref()?;
     match view.postgres {
@@ -45,7 +45,7 @@ pub fn strayed(view: &MemberView) -> Option<&'static str> {
                 });
             let is_known = view.durable.line.is_some();
             if is_known && !stopped.was_in_recovery && view.durable.promoted == Epoch::NONE {
-                return Some("it was run out of recovery by somebody else");
+                return Some("it was run read-write outside clusterd");
             }
             has_left_its_line(view, newest)
         }
@@ -60,19 +60,20 @@ pub fn strayed(view: &MemberView) -> Option<&'static str> {
     }
 }
 
-/// The data directory was put back to an older state under this member: it lacks WAL it once had, and
-/// may have confirmed. It is another life from now on, and what the old one confirmed counts as lost
-/// [A14]. Says where it ends and how far it was.
+/// Detects a data directory that was rolled back and lacks WAL that it may have acknowledged. It
+/// must become a new incarnation, which voids those acknowledgements.
+///
+/// Returns the current end of WAL and the LSN that it had reached.
 pub fn rolled_back(view: &MemberView) -> Option<(Lsn, Lsn)> {
     let PostgresStatus::Standby(standby) = view.postgres else {
         return None;
     };
     let is_sealed = standby.follows.is_none() && standby.receiver.is_none();
-    let (end, had) = (standby.proven_end(), view.high_water?);
-    (is_sealed && standby.at_end_of_wal && end < had).then_some((end, had))
+    let (end, reached) = (standby.proven_end(), view.high_water?);
+    (is_sealed && standby.at_end_of_wal && end < reached).then_some((end, reached))
 }
 
-/// The reign this member has not given back yet.
+/// The epoch that this member holds and has not released yet.
 pub fn unreleased<'a>(view: &MemberView<'a>) -> Option<&'a Reign> {
     view.state
         .reign
@@ -80,14 +81,13 @@ pub fn unreleased<'a>(view: &MemberView<'a>) -> Option<&'a Reign> {
         .filter(|reign| reign.holder == *view.me && reign.phase != Phase::Released)
 }
 
-/// It was promoted onto this timeline under a Grant, with this very data directory. Whether that
-/// Grant still stands is another question.
+/// Whether this incarnation was promoted onto `timeline` under a grant, which may since have ended.
 fn was_granted(view: &MemberView, timeline: TimelineId) -> bool {
     let promoted = view.durable.promoted;
     if promoted == Epoch::NONE {
         return false;
     }
-    // An entry that is not here is one this member has not applied again yet.
+    // A missing entry has not been re-applied on this member yet.
     view.state.ledger.of_epoch(promoted).is_none_or(|entry| {
         entry.member == *view.me
             && Some(entry.incarnation) == view.durable.incarnation
@@ -95,11 +95,11 @@ fn was_granted(view: &MemberView, timeline: TimelineId) -> bool {
     })
 }
 
-/// Its WAL is on a timeline of a reign later than any it ever followed, held or was copied from.
+/// Detects WAL on the timeline of an epoch later than any that this member followed, held or was
+/// cloned from.
 ///
-/// Unless the primary it followed last was granted again, then or later: it listens at the same
-/// address, and a standby whose daemon is frozen follows it there by itself, through whatever reigns
-/// lay in between.
+/// This is legitimate if its last primary was granted that epoch or a later one: a standby whose
+/// daemon is frozen reconnects to the same address and follows the timeline switches by itself.
 fn has_left_its_line(view: &MemberView, timeline: TimelineId) -> Option<&'static str> {
     let line = view.durable.line?;
     let ledger = &view.state.ledger;
@@ -110,7 +110,7 @@ fn has_left_its_line(view: &MemberView, timeline: TimelineId) -> Option<&'static
             .entries
             .iter()
             .any(|entry| entry.epoch >= newest && Some(&entry.member) == followed);
-    (!is_explained).then_some("its timeline has the number of one that it never followed")
+    (!is_explained).then_some("it is on a timeline that it never received from a primary")
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
     use crate::model::view::{Durable, ProcessSet};
     use crate::model::{ClusterState, Incarnation, Lsn, MemberName};
 
-    /// The state of a cluster whose reigns were held by these members, on timelines from 2.
+    /// The state of a cluster whose epochs were held by these members, on timelines starting at 2.
     fn ruled_by(holders: &[&str]) -> ClusterState {
         let mut state = ClusterState {
             system_identifier: Some(7),
@@ -171,7 +171,8 @@ mod tests {
         })
     }
 
-    /// What is found of member `b`, which followed, held or was copied from epoch `line` last.
+    /// The result of `strayed` for member `b`, which last followed, held or was cloned from epoch
+    /// `line`.
     fn found(
         state: &ClusterState,
         line: Option<u64>,
@@ -191,10 +192,10 @@ mod tests {
         state: &ClusterState,
         durable: &Durable,
         postgres: &PostgresStatus,
-        question: impl FnOnce(&MemberView) -> T,
+        check: impl FnOnce(&MemberView) -> T,
     ) -> T {
         let me: MemberName = "b".parse().expect("name");
-        question(&MemberView {
+        check(&MemberView {
             now: Moment::default(),
             me: &me,
             is_witness: false,
@@ -230,28 +231,28 @@ mod tests {
     #[test]
     fn a_copy_that_nobody_made_a_members_is_left_alone() {
         let state = ruled_by(&["a"]);
-        let ours = Durable {
+        let adopted = Durable {
             incarnation: Some(Incarnation(1)),
             ..Durable::default()
         };
-        let nobodys = Durable::default();
-        let ask = |durable| look(&state, durable, &stopped(1, true), foreign_database);
-        assert!(ask(&ours).is_none());
-        assert!(ask(&nobodys).is_some_and(|why| why.contains("--take-over")));
-        let empty = look(&state, &nobodys, &PostgresStatus::Empty, foreign_database);
-        assert!(empty.is_none(), "an empty directory is cloned into");
+        let unadopted = Durable::default();
+        let detect = |durable| look(&state, durable, &stopped(1, true), foreign_database);
+        assert!(detect(&adopted).is_none());
+        assert!(detect(&unadopted).is_some_and(|cause| cause.contains("--take-over")));
+        let empty = look(&state, &unadopted, &PostgresStatus::Empty, foreign_database);
+        assert!(empty.is_none(), "an empty directory can be cloned into");
     }
 
     #[test]
     fn a_number_that_was_granted_to_somebody_else_proves_nothing() {
         let state = ruled_by(&["a", "c"]);
-        // Timeline 3 is c's; b followed a in epoch 1 and nobody since.
+        // Timeline 3 belongs to c; b last followed a, in epoch 1.
         assert!(found(&state, Some(1), 0, &stopped(3, true)).is_some());
         assert!(found(&state, Some(2), 0, &stopped(3, true)).is_none());
         assert!(found(&state, Some(1), 0, &stopped(2, true)).is_none());
         assert!(
             found(&state, None, 0, &stopped(3, true)).is_none(),
-            "written by an older version: nothing is known"
+            "state written by an older version has no epoch to compare"
         );
     }
 
@@ -262,7 +263,7 @@ mod tests {
         let state = ruled_by(&["a", "c", "a"]);
         assert!(
             found(&state, Some(1), 0, &stopped(4, true)).is_none(),
-            "found by the simulation: frozen through the reign of c"
+            "b's daemon was frozen throughout c's epoch"
         );
         assert!(found(&state, Some(1), 0, &stopped(3, true)).is_none());
         let state = ruled_by(&["a", "c", "d"]);
@@ -278,7 +279,7 @@ mod tests {
         );
         assert!(
             found(&state, Some(2), 0, &stopped(2, false)).is_some(),
-            "it has followed a since: somebody started it bare"
+            "b has since followed a, so it was started without standby.signal"
         );
         assert!(
             found(&state, None, 0, &stopped(1, false)).is_none(),

@@ -1,46 +1,47 @@
-//! Why, as a type: a stable code for machines, a sentence for people. `docs/reference/reasons.md` is generated
-//! from [`ALL`].
+//! The reason for each decision: a stable code for machines and a sentence for operators.
+//!
+//! `docs/reference/reasons.md` is generated from [`ALL`].
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::model::{Epoch, Lsn, MemberName, NodeId, TimelineId};
 
-/// Why something is done, or is waited for.
+/// Why an action is taken or delayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    // --- the leader ---
-    /// Nothing to do.
+    // Decisions of the Raft leader.
+    /// The cluster is healthy.
     AllWell,
-    /// Not all members are healthy.
+    /// These members are unhealthy, each with its problem.
     Degraded(Vec<(MemberName, String)>),
     /// The chosen member was not promoted in time, and another member is ready.
     PromotionStalled(MemberName),
-    /// A member told something Raft did not know.
+    /// This member reported a new address, tag or incarnation.
     MemberChanged(MemberName),
-    /// Parameters with which a member could not start are taken out of the settings.
+    /// Parameters that prevented a member from starting are reverted.
     ParametersTakenBack(String),
-    /// The old lease length has run out everywhere.
+    /// The lease duration from before a settings change has expired everywhere.
     LeaseSettled,
-    /// Nobody with or without data has been heard yet.
+    /// No member can bootstrap the cluster yet.
     NobodyToInitialize,
-    /// Two members bring data: only one may.
+    /// These members all have an existing data directory; bootstrap accepts only one.
     SeveralBringData(Vec<MemberName>),
-    /// This member makes or brings the first data.
+    /// This member bootstraps the cluster.
     Initializing(MemberName),
-    /// The first data directory exists.
+    /// This member has completed the bootstrap.
     FirstDataExists(MemberName),
-    /// In a standby cluster this member streams from the other cluster's primary, for all.
+    /// In a standby cluster, this member streams from the remote primary.
     StandbyLeader(MemberName),
-    /// The ledger of a standby cluster begins with this timeline of the other cluster.
+    /// The ledger starts at this timeline.
     BeginsOn(TimelineId),
-    /// Who takes a snapshot is not heard any more.
+    /// The member taking a snapshot is unreachable.
     SnapshotVoid(MemberName),
-    /// The schedule asks for a backup; this member takes it.
+    /// This member runs a scheduled backup, verification or pruning job.
     BackupDue(MemberName),
-    /// The schedule asks for a backup and nobody can take it; why.
+    /// A scheduled backup job has no eligible member, with the cause.
     BackupWaits(String),
-    /// Who takes a backup is not heard any more.
+    /// The member running a scheduled backup job is unreachable.
     BackupVoid(MemberName),
     /// A member's data is corrupt: the member, and the finding or the next step.
     DataCorrupt(String),
@@ -50,108 +51,108 @@ pub enum Reason {
     CorruptionCleared(MemberName),
     /// A clone is needed, and this member, the only source, is corrupt.
     CorruptSource(MemberName),
-    /// Commits of this primary did not wait as the mode promises.
+    /// Commits on this primary bypassed synchronous replication.
     CommitsBypassed(MemberName),
-    /// A promotion waits for these members: it is written down since when.
+    /// Failover has been blocked by these members for a full lease duration.
     TellsMissing(Vec<MemberName>),
-    /// Another generation begins: the primary is taken away for a restore to this moment, or because it is undone.
+    /// A restore to this recovery target, or its undo, starts a new generation.
     RestoreTurns(String),
-    /// Nobody but these may be promoted after a restore, or they still put back what they had.
+    /// A restore or its undo waits for these members to swap their data directories.
     RestoreWaits(Vec<MemberName>),
-    /// Who makes the copy for a restore is not heard any more.
+    /// The member preparing the restored data directory is unreachable.
     RestoreVoid(MemberName),
-    /// The holder has not renewed.
+    /// The primary has not renewed its lease for this long.
     PrimarySilent(Duration),
-    /// Several failovers in a row: the silent primary gets its whole lease to come back.
+    /// After this many recent failovers, the next one waits for the lease to expire.
     Flapping(usize),
-    /// The cluster is paused; no primary is taken away or made.
+    /// Automatic failover is paused.
     Paused,
-    /// Some member that is heard has not sealed yet.
+    /// These members have not sealed yet.
     Sealing(Vec<MemberName>),
-    /// The old lease may still run.
+    /// The old primary's lease may be valid for this much longer.
     LeaseRunning(Duration),
-    /// Nobody may be promoted; who and why not.
+    /// No member can be promoted; each is listed with the cause.
     NoCandidate(Vec<(MemberName, String)>),
-    /// This member is chosen.
+    /// This member is granted the next epoch.
     Chosen(MemberName),
-    /// Same, on the member that was primary before.
+    /// The former primary is granted the next epoch.
     RestartInPlace(MemberName),
     /// The first primary of a new cluster.
     FirstPrimary(MemberName),
-    /// The granted member has not promoted yet.
+    /// The granted member has not been promoted yet.
     WaitingForPromotion(MemberName),
-    /// The new primary is promoted and its rule is satisfied: clients may come in.
+    /// The new primary's sync quorum is satisfied, so the epoch is activated.
     RuleSatisfied,
-    /// Proven standbys will confirm commits too.
+    /// These standbys join the sync quorum.
     StandbyJoins(Vec<MemberName>),
-    /// Standbys that do not confirm leave; each with its reason.
+    /// These standbys leave the sync quorum, each with the cause.
     StandbyLeaves(Vec<(MemberName, String)>),
-    /// Some come, some leave.
+    /// The first standbys join the sync quorum and the second leave it.
     StandbySwapped(Vec<MemberName>, Vec<(MemberName, String)>),
-    /// More or fewer confirmations: from, to.
+    /// The number of acknowledgements per commit changes: old, new.
     ConfirmationsChange(u32, u32),
-    /// No standby is left: nobody confirms; who left and why.
+    /// Replication becomes asynchronous; lists the standbys removed, each with the cause.
     Degrade(Vec<(MemberName, String)>),
-    /// Standbys confirm again.
+    /// Synchronous replication resumes with these standbys.
     Restore(Vec<MemberName>),
-    /// A proposed rule is proven and its quorum has everything.
+    /// A proposed sync quorum is in effect and its standbys have caught up.
     RuleProven(String),
-    /// A proposal that PostgreSQL will never be given is forgotten.
+    /// A proposed sync quorum that was never applied is withdrawn.
     RuleWithdrawn(String),
-    /// The first rule of the epoch is not confirmed yet.
+    /// The first sync quorum of the epoch has not acknowledged the promotion LSN yet.
     WaitingForConfirmation(String),
-    /// How many standbys confirm, and how many the rule in force asks for.
+    /// Commits are blocked: standbys that acknowledge, and the number required.
     WritesWait(usize, u32),
-    /// The primary alone has lost its standbys.
+    /// For this long, the primary has had no replication to standbys that the leader can reach.
     ReplicationLost(Duration),
-    /// An acknowledged write may be on these members only.
+    /// Acknowledged commits may exist only on these members.
     MissingMembers(Vec<MemberName>),
-    /// The candidate fetches the rest from the best one.
+    /// The candidate (first) fetches missing WAL from the most advanced member (second).
     FastForward(MemberName, MemberName),
-    /// A planned hand-over goes on.
+    /// A switchover advances to this step.
     Switchover(String),
-    /// A forced failover was asked for.
+    /// An operator requested a forced failover to this member.
     FailoverRequested(MemberName),
-    /// A restart of the primary was asked for.
+    /// An operator requested a restart of the primary.
     RestartRequested(MemberName),
-    /// A member carried out what an operator asked.
+    /// A request completed.
     RequestDone(String),
-    /// A request cannot be carried out.
+    /// A request failed.
     RequestFailed(String),
-    /// Something that was scheduled begins.
+    /// A scheduled operation starts.
     ScheduleDue(String),
-    /// Something that was scheduled is not done.
+    /// A scheduled operation is skipped.
     ScheduleDropped(String),
-    /// A member's maintenance has come to its end.
+    /// This member's maintenance window has expired.
     MaintenanceOver(MemberName),
     /// A request waits for its member.
     WaitingForMember(MemberName, String),
-    /// A host with an empty disk comes back under a new id.
+    /// A member with an empty Raft store rejoins under a new node id.
     Replacing(MemberName),
-    /// A new member is let in.
+    /// A new member joins the Raft group.
     Joining(MemberName),
-    /// A node that is no member's any more leaves the group.
+    /// A Raft node that belongs to no member is removed.
     Retiring(NodeId),
-    /// The leader sits on the primary's host; this member had better lead.
+    /// The Raft leader runs on the primary's host; leadership moves to this member.
     LeaderOnPrimary(MemberName),
-    // --- a member ---
-    /// This member votes only.
+    // Decisions of a member.
+    /// This member is a witness.
     Witness,
-    /// The group has not formed yet.
+    /// The Raft group has not formed yet.
     NotFormed,
-    /// No leader has been heard since this daemon started.
+    /// The local cluster state may be stale: no leader has been reached since the daemon started.
     NotCurrent,
-    /// Long work is under way.
+    /// This long-running operation is in progress.
     Busy(String),
-    /// No primary yet; nothing to follow.
+    /// There is no primary to follow yet.
     NoPrimaryYet,
-    /// Another process started this data directory.
+    /// PostgreSQL was started on this data directory outside `clusterd`.
     ForeignProcess,
-    /// A rewind or clone was interrupted; the directory is not started.
+    /// A rewind, clone or initdb was interrupted, so the data directory must not be started.
     InterruptedWork(String),
-    /// Somebody let this server out of recovery: its data does not count.
+    /// The server left recovery without a grant, so its data is quarantined.
     Strayed(String),
-    /// The data directory was put back to an older state: it ends here, and was there once.
+    /// The data directory was rolled back: its current end of WAL, and the LSN it had reached.
     RolledBack(Lsn, Lsn),
     /// PostgreSQL stays stopped while the cluster is paused.
     StoppedInPause,
@@ -159,113 +160,113 @@ pub enum Reason {
     BackingOff(Duration),
     /// This standby has WAL that the primary sent and later lost.
     RewindNeedsConsent(MemberName, Lsn),
-    /// The first data directory is made here.
+    /// This member runs initdb to bootstrap the cluster.
     MakeFirstData,
-    /// The data found here becomes the cluster's.
+    /// The existing data directory bootstraps the cluster.
     AdoptData,
-    /// Out of recovery without a Grant.
+    /// PostgreSQL is out of recovery without a grant.
     PrimaryWithoutGrant,
-    /// The reign was revoked.
+    /// The epoch was revoked.
     Revoked(Epoch),
-    /// The lease ran out.
+    /// The lease expired.
     LeaseLost(Epoch),
-    /// The Grant is given back; why.
+    /// The grant cannot be used and is released, with the cause.
     GiveBack(Epoch, String),
-    /// The processes are gone and the Grant is used up.
+    /// The grant is marked used and all PostgreSQL processes have exited.
     Released(Epoch),
-    /// The promise is made durable.
+    /// The member persists `min_epoch`.
     Promise(Epoch),
-    /// The receiver has to go before the end of WAL counts.
+    /// The WAL receiver must exit before the end of WAL is final.
     StopReceiving(Epoch),
-    /// Recovery reads what is on disk.
+    /// Recovery is replaying local WAL.
     ReadingWal,
-    /// The end of WAL is read from disk.
+    /// The end of WAL is read from the files in `pg_wal`.
     ReadEndOfWal(Epoch),
-    /// A pause or an apply delay is lifted.
+    /// A replay pause or an apply delay is lifted.
     ReplayEverything(Epoch),
-    /// Sealed; waiting for the leader to choose.
+    /// Sealed at this LSN; waiting for the leader to choose a primary.
     Sealed(Epoch, Lsn),
-    /// No data here, so nothing to seal.
+    /// There is no usable data directory to seal.
     NothingToSeal(String),
     /// PostgreSQL is started in recovery, without an upstream.
     StartSealed,
-    /// The Grant is there, the lease is not confirmed yet.
+    /// The member holds the grant, but its first lease renewal is not confirmed yet.
     WaitingForLease(Epoch),
-    /// Promote now.
+    /// PostgreSQL is promoted.
     Promote(Epoch, TimelineId),
-    /// Roles and checks after promotion.
+    /// The new primary sets up roles and replication slots.
     Preparing(Epoch),
-    /// Tell Raft where the timeline began.
+    /// The new primary reports the LSN at which its timeline began.
     TellPromoted(Epoch, Lsn),
-    /// The dead-man's `standby.signal` is put back under the running primary.
+    /// `standby.signal` is recreated under the running primary.
     RestoreSignal,
-    /// The epoch is activated: let clients in.
+    /// The epoch is activated, so client connections are allowed.
     OpenGate(Epoch),
-    /// Waiting for the activation.
+    /// Waiting for the epoch to be activated.
     WaitingForActivation(Epoch),
-    /// This member is the primary and all is well.
+    /// This member is the primary and accepts connections.
     Serving(Epoch),
-    /// The cluster becomes a standby cluster of this one.
+    /// The cluster is demoted to a standby cluster of this remote primary.
     StepsDown(String),
-    /// It stops cleanly, so that it can record lower values of these parameters.
+    /// The primary shuts down cleanly in order to lower these parameters.
     StopToLower(String),
-    /// Lower values are recorded in WAL.
+    /// The lowered parameter values are recorded in WAL.
     LowerParameters(Epoch),
-    /// Writers are fenced and the target catches up.
+    /// Writes are blocked while the switchover target catches up.
     Drain(MemberName),
-    /// The hand-over was called off: let clients in again.
+    /// The switchover was cancelled, so client connections are allowed again.
     Undrain,
-    /// Follow the primary.
+    /// The standby is configured to stream from this member.
     Follow(MemberName, Epoch),
-    /// Following; all is well.
+    /// The standby follows this member.
     Following(MemberName, Epoch),
-    /// The applied truth is older than the promise.
+    /// The local cluster state is older than the persisted `min_epoch`.
     StaleTruth(Epoch),
-    /// This WAL left the primary's line.
+    /// Local WAL diverged from the primary's history at this LSN.
     Diverged(Lsn),
-    /// Undo the divergence.
+    /// `pg_rewind` runs against this member, back to this LSN.
     Rewind(MemberName, Lsn),
-    /// A new copy is needed; why.
+    /// The data directory is cloned from this member, with the cause.
     Clone(MemberName, String),
-    /// The old copy is removed first; from whom, and how much room there is.
+    /// The old data directory is removed before the clone: the source, and the space available.
     CloneInPlace(MemberName, String),
-    /// A clone does not fit; how much is missing, and why the old copy stays.
+    /// A clone does not fit: the space needed, and why the old data directory is kept.
     NoRoom(String),
     /// PostgreSQL is starting.
     Starting,
     /// PostgreSQL is stopping.
     Stopping,
-    /// PostgreSQL does not answer.
+    /// PostgreSQL has not responded for this long.
     Unresponsive(Duration),
-    /// Storage does not take writes.
+    /// The primary's storage does not accept writes.
     CannotWrite(String),
-    /// Nothing may be concluded.
+    /// The state of PostgreSQL could not be determined.
     CannotTell(String),
-    /// A standby's replay is paused for a parameter.
+    /// Replay is paused because a parameter is lower than on the primary.
     TooLittle,
-    /// A standby that another one was to stream from gives it nothing.
+    /// This cascading upstream sends no WAL.
     LeavesSource(MemberName),
     /// A standby needs WAL that only the archive still has.
     AsksArchive(String),
-    /// A standby gets its WAL from the archive alone, as its tag asks.
+    /// The standby restores WAL from the archive only, because it is tagged `nostream`.
     LivesOnArchive,
-    /// An operator asked for it.
+    /// The member carries out an operator's request.
     OnRequest(String),
-    /// The data directory cannot be used and no clone would cure it.
+    /// The data directory is unusable and is not replaced automatically.
     Unusable(String),
-    /// What lies here is of before a restore of the cluster.
+    /// The pre-restore data directory is moved aside.
     SetAside,
-    /// The restored copy takes the place of this member's data.
+    /// The restored copy becomes this member's data directory.
     TakeRestored,
-    /// The restore was undone.
+    /// The restore was undone, so the pre-restore data directory is moved back.
     TakeBack,
-    /// The restore was confirmed.
+    /// The pre-restore data directory is no longer needed.
     DropAside,
 }
 
-/// Code and meaning of every reason, in the order of the enum; `docs/reference/reasons.md` is made from it.
+/// The code and description of every reason; the source of `docs/reference/reasons.md`.
 pub const ALL: &[(&str, &str)] = &[
-    ("all-well", "Nothing to do."),
+    ("all-well", "The cluster is healthy."),
     ("degraded", "Not all members are healthy."),
     (
         "promotion-stalled",
@@ -273,55 +274,61 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     (
         "member-changed",
-        "A member announced an address, a tag or a new data directory; it is recorded.",
+        "Recording a member's new address, tags or data directory.",
     ),
     (
         "parameters-taken-back",
-        "A member could not start with parameters of the settings; they are as they were before.",
+        "Reverting parameter changes that prevented PostgreSQL from starting on a member.",
     ),
     (
         "lease-settled",
-        "A change of the lease length has taken effect everywhere.",
+        "The new lease duration is in effect on all members.",
     ),
     (
         "nobody-to-initialize",
-        "A new cluster waits for a database member that can make or bring the first data.",
+        "Bootstrap is waiting for a member with an existing database, or for all database \
+         members to be reachable so that one can run initdb.",
     ),
     (
         "several-bring-data",
-        "More than one member has a data directory of its own; only one can be the cluster's. Move the others aside.",
+        "Bootstrap is blocked because several members have an existing data directory. Keep \
+         one and move the others away.",
     ),
     (
         "initializing",
-        "The named member makes or brings the first data directory.",
+        "A member is bootstrapping the cluster.",
     ),
     (
         "first-data-exists",
-        "The first data directory is recorded as the cluster's.",
+        "Bootstrap is complete; recording the database system identifier.",
     ),
     (
         "standby-leader",
-        "A standby cluster: the named member streams from the other cluster's primary, and the others from it.",
+        "Standby cluster: the standby leader streams from the remote primary, and the other \
+         members stream from the standby leader.",
     ),
     (
         "begins-on",
-        "The ledger begins with this timeline: of the cluster that this one follows, or of the first data.",
+        "Recording the cluster's initial timeline, taken from the remote primary or the \
+         bootstrap data directory.",
     ),
     (
         "snapshot-void",
-        "The member that takes a snapshot has not been heard for half a minute; the snapshot is recorded as failed.",
+        "The snapshot failed because the member taking it has been unreachable for 30 seconds.",
     ),
     (
         "backup-due",
-        "A schedule asks for a backup, a verification or a pruning (backup_schedule, verify_schedule, prune_schedule); the named member does it.",
+        "Starting a job that is due under backup_schedule, verify_schedule or prune_schedule.",
     ),
     (
         "backup-waits",
-        "A schedule asks for a backup, a verification or a pruning (backup_schedule, verify_schedule, prune_schedule) and nobody can do it now; it is done as soon as somebody can.",
+        "A scheduled backup, verification or pruning job is due and will start as soon as a \
+         member can run it.",
     ),
     (
         "backup-void",
-        "The member that takes, verifies or prunes backups by schedule has not been heard for half a minute; that is recorded as failed and tried again.",
+        "A scheduled backup, verification or pruning job failed because its member has been \
+         unreachable for 30 seconds; it may be retried.",
     ),
     (
         "data-corrupt",
@@ -329,11 +336,11 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     (
         "repair-corruption",
-        "The named member is corrupt. It is rebuilt from a verified primary, after a switchover if necessary.",
+        "Rebuilding a corrupt member from a verified primary, after a switchover if necessary.",
     ),
     (
         "corruption-cleared",
-        "The named member was corrupt and has now passed a complete scrub.",
+        "A member that was corrupt has passed a complete scrub.",
     ),
     (
         "corrupt-source",
@@ -341,31 +348,37 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     (
         "commits-bypassed",
-        "Commits of the named primary did not wait as the mode promises, or do so again; the history says which, once a minute at most.",
+        "Recording a change in commits that bypass synchronous replication on the primary; \
+         `clusterctl history` has the details, updated at most once a minute.",
     ),
     (
         "tells-missing",
-        "A promotion has waited for the named members for a lease: the history says since when, and what is at risk.",
+        "Failover has been blocked for a full lease duration by members that may hold \
+         acknowledged commits; `clusterctl history` shows since when and what is at risk.",
     ),
     (
         "restore-turns",
-        "The cluster is put back to the named moment, or that is undone: the primary is taken away, and another generation begins.",
+        "Stopping the primary to switch the cluster to the restored data, or back to the \
+         pre-restore data.",
     ),
     (
         "restore-waits",
-        "After a restore only the restored copy may be promoted, after its undoing those who have put back what they had; the named members are waited for. `clusterctl restore undo` goes back to what was before.",
+        "Promotion is waiting for members to switch to the restored data directory or, after \
+         `clusterctl restore undo`, back to the pre-restore one.",
     ),
     (
         "restore-void",
-        "The member that makes the copy for a restore has not been heard for ten minutes; the restore is given up, and nothing was touched.",
+        "The restore was aborted because the member preparing it has been unreachable for 10 \
+         minutes; no data was changed.",
     ),
     (
         "primary-silent",
-        "The primary's daemon has not renewed its lease; its epoch is revoked.",
+        "Starting failover: the primary has not renewed its lease, so its epoch is revoked.",
     ),
     (
         "flapping",
-        "Several failovers within ten minutes: a silent primary gets its whole lease to come back before the next one.",
+        "Failover is delayed until the primary's lease expires, because there were several \
+         failovers in the last 10 minutes.",
     ),
     (
         "paused",
@@ -373,160 +386,173 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     (
         "sealing",
-        "Waiting for members that are heard to seal, so that the best can be chosen among all.",
+        "Waiting for members to stop replication and report their end of WAL (seal) before \
+         choosing a primary.",
     ),
     (
         "lease-running",
-        "The old primary's lease may still run; no other member is granted before it has run out.",
+        "Waiting for the old primary's lease to expire before promoting another member.",
     ),
     (
         "no-candidate",
-        "No member may be promoted; each is named with its reason. `clusterctl failover` overrides it with a recorded loss.",
+        "Failover is not possible: no member can be promoted. `clusterctl failover` forces \
+         one and records the possible data loss.",
     ),
     (
         "chosen",
-        "The named member has the best position and is granted the next epoch.",
+        "Promoting the best candidate to primary.",
     ),
     (
         "restart-in-place",
-        "The former primary has the best position and is granted the next epoch.",
+        "Promoting the former primary again, because it is the best candidate.",
     ),
-    ("first-primary", "The first primary of a new cluster."),
+    ("first-primary", "Promoting the first primary of a new cluster."),
     (
         "waiting-for-promotion",
-        "The granted member has not left recovery yet.",
+        "Waiting for the new primary to leave recovery.",
     ),
     (
         "rule-satisfied",
-        "The new primary's starting point is safe under its rule; clients are let in.",
+        "The new primary's synchronous replication requirement is met; allowing client \
+         connections.",
     ),
     (
         "standby-joins-rule",
-        "The named standbys have proven that they stream; commits may be confirmed by them too.",
+        "Adding synchronous standbys that are verified to be streaming.",
     ),
     (
         "standby-leaves-rule",
-        "The named standbys do not confirm, or may not any more; commits do not count on them.",
+        "Removing synchronous standbys that do not acknowledge commits or are no longer \
+         eligible.",
     ),
     (
         "standby-swapped",
-        "A standby that does not confirm is replaced by one that does.",
+        "Replacing synchronous standbys.",
     ),
     (
         "confirmations-change",
-        "Another number of confirmations a commit needs.",
+        "Changing the number of standbys that must acknowledge each commit.",
     ),
     (
         "degrade",
-        "No standby is left, or the mode is `async`: commits are confirmed by nobody, and while that \
-         is so only the primary itself may be promoted.",
+        "Switching to asynchronous replication, because no standby is available or the mode \
+         is `async`. In `sync` mode, automatic failover is not possible until a synchronous \
+         standby is back.",
     ),
     (
         "restore",
-        "A standby has proven that it streams: commits are confirmed again.",
+        "Resuming synchronous replication: a standby is verified to be streaming.",
     ),
     (
         "rule-proven",
-        "The proposed rule is in force and its standbys have everything that was acknowledged before.",
+        "The new synchronous standby configuration is in effect, and its standbys have all \
+         earlier acknowledged commits.",
     ),
     (
         "rule-withdrawn",
-        "A proposed rule was never set and never will be; it is forgotten.",
+        "Withdrawing a synchronous standby configuration that was proposed but never applied.",
     ),
     (
         "waiting-for-confirmation",
-        "Clients are let in once enough standbys have the new primary's starting point.",
+        "The new primary accepts connections once enough synchronous standbys have flushed \
+         WAL up to its promotion.",
     ),
     (
         "writes-wait",
-        "Fewer standbys confirm than the rule in force asks for: writes wait.",
+        "Commits are blocked: too few synchronous standbys are acknowledging them.",
     ),
     (
         "replication-lost",
-        "The primary alone has lost standbys that the leader still hears: another member takes over, \
-         nothing is degraded.",
+        "Starting failover: the primary has lost replication to standbys that the Raft \
+         leader can still reach.",
     ),
     (
         "missing-members",
-        "A write that was acknowledged may be on members only that have not sealed: nobody is \
-         promoted before enough of the named ones are back. `clusterctl failover` overrides it with \
-         a recorded loss.",
+        "Failover is blocked until enough of the members that may hold acknowledged commits \
+         are back. `clusterctl failover` forces it and records the possible data loss.",
     ),
     (
         "fast-forward",
-        "The candidate fetches what the best sealed member has, and seals again.",
+        "The failover candidate is fetching missing WAL from the most advanced member.",
     ),
-    ("switchover", "A planned hand-over goes on."),
+    ("switchover", "A switchover is in progress."),
     (
         "failover-requested",
-        "An operator asked for a failover to the named member.",
+        "An operator requested a forced failover.",
     ),
     (
         "restart-requested",
-        "An operator asked for a restart of the primary: a new epoch on the same member.",
+        "An operator requested a restart of the primary, which starts a new epoch on the \
+         same member.",
     ),
-    ("request-done", "A request of an operator was carried out."),
+    ("request-done", "The requested operation completed."),
     (
         "request-failed",
-        "A request of an operator could not be carried out; nothing was changed, or the old state was restored.",
+        "The requested operation failed.",
     ),
     (
         "schedule-due",
-        "What was scheduled is due: it becomes a request, with the checks of one by hand.",
+        "Starting a scheduled operation, with the same checks as a manual request.",
     ),
     (
         "schedule-dropped",
-        "What was scheduled is not done: its time has passed, or what it was bound to is not so.",
+        "Skipping a scheduled operation, because it is overdue or its conditions are not met.",
     ),
     (
         "maintenance-over",
-        "The time of a member's maintenance is up: it confirms commits, is promoted and serves readers as before.",
+        "A member's maintenance window has expired; it can again be synchronous, be promoted \
+         and serve reads.",
     ),
     (
         "waiting-for-member",
-        "A request waits for the named member.",
+        "The requested operation is waiting for a member.",
     ),
     (
         "replacing",
-        "A host with an empty disk comes back under a new Raft id: learner, catch-up, swap.",
+        "Replacing a member that lost its Raft store: it catches up under a new node ID and \
+         then takes over the old vote.",
     ),
     (
         "joining",
-        "A new member catches up with Raft's log, and votes then.",
+        "Adding a new member: it becomes a voter once it has caught up with the Raft log.",
     ),
     (
         "retiring",
-        "A node of Raft that belongs to no member any more loses its vote.",
+        "Removing a Raft node that no longer belongs to any member.",
     ),
     (
         "leader-on-primary",
-        "Leadership moves to a member that is not the primary, so that losing the primary's host costs no election.",
+        "Moving Raft leadership off the primary's host, so that a failover does not have to \
+         wait for an election.",
     ),
-    ("witness", "This member votes only."),
-    ("not-formed", "The group has not formed yet."),
+    ("witness", "This member is a witness: it votes but runs no PostgreSQL."),
+    ("not-formed", "The Raft group has not formed yet."),
     (
         "not-current",
-        "No leader has been heard since this daemon started; nothing is decided on an old truth.",
+        "Waiting for contact with the Raft leader; the local cluster state may be stale \
+         since clusterd started.",
     ),
-    ("busy", "Long work is under way."),
+    ("busy", "A long-running operation is in progress."),
     ("no-primary-yet", "There is no primary to follow yet."),
     (
         "foreign-process",
-        "Another process runs on this member's data directory; it is stopped.",
+        "Killing PostgreSQL processes that were started on this data directory outside \
+         clusterd.",
     ),
     (
         "interrupted-work",
-        "A rewind, clone or initdb was interrupted; the directory is never started and is made anew.",
+        "A rewind, clone or initdb was interrupted; the data directory must be rebuilt \
+         before PostgreSQL can start.",
     ),
     (
         "strayed",
-        "Somebody let this server out of recovery without a Grant; its data does not count, is never \
-         started and is replaced by a clone.",
+        "PostgreSQL was promoted or run read-write outside clusterd; its data directory is \
+         quarantined and will be replaced by a clone.",
     ),
     (
         "rolled-back",
-        "The data directory was put back to an older state under this member. It goes on as another \
-         life of the data, and what the old one confirmed counts as lost.",
+        "The data directory was rolled back to an older state. It is treated as a new copy \
+         that has acknowledged no commits.",
     ),
     (
         "stopped-in-pause",
@@ -540,164 +566,176 @@ pub const ALL: &[(&str, &str)] = &[
         "rewind-needs-consent",
         "This standby has WAL that the primary sent and later lost. It may contain acknowledged commits, so it is not rewound automatically.",
     ),
-    ("make-first-data", "The first data directory is made here."),
-    ("adopt-data", "The data found here becomes the cluster's."),
+    ("make-first-data", "Running initdb to bootstrap the cluster."),
+    ("adopt-data", "Bootstrapping the cluster from the existing data directory."),
     (
         "primary-without-grant",
-        "PostgreSQL is out of recovery without a Grant; it is stopped.",
+        "Stopping PostgreSQL: it is running as a primary, but the cluster has not granted it \
+         that role.",
     ),
     (
         "revoked",
-        "The epoch was revoked; PostgreSQL is stopped at once.",
+        "Stopping PostgreSQL immediately: its epoch as primary was revoked.",
     ),
     (
         "lease-lost",
-        "The lease has run out; PostgreSQL is stopped.",
+        "Stopping PostgreSQL: the primary lease has expired.",
     ),
     (
         "give-back",
-        "The Grant cannot be used here any more and is given back.",
+        "Releasing the primary role, which this member can no longer hold.",
     ),
     (
         "released",
-        "All processes are gone: nobody has to wait for the lease.",
+        "The primary role is released and all PostgreSQL processes have exited; the next \
+         promotion need not wait for the lease to expire.",
     ),
     (
         "promise",
-        "The promise never to acknowledge an older epoch is made durable.",
+        "Recording on disk that this member no longer acknowledges WAL from earlier epochs.",
     ),
     (
         "stop-receiving",
-        "The WAL receiver must be gone before the end of WAL counts.",
+        "Stopping the WAL receiver to determine the final end of WAL.",
     ),
-    ("reading-wal", "Recovery is reading the WAL on disk."),
+    ("reading-wal", "Waiting for recovery to replay the local WAL."),
     (
         "read-end-of-wal",
-        "The end of WAL is read from the files of a server that is stopped, or whose replay is held \
-         back: by a pause, an apply delay or a query.",
+        "Reading the end of WAL from pg_wal, because PostgreSQL is stopped or replay is \
+         blocked by a pause, an apply delay or a query.",
     ),
     (
         "replay-everything",
-        "What this standby has and did not replay is needed now: a pause or an apply delay ends.",
+        "Lifting the replay pause or apply delay, because this standby's remaining WAL is \
+         needed now.",
     ),
-    ("sealed", "Sealed; the leader chooses."),
-    ("nothing-to-seal", "There is no data here."),
+    ("sealed", "Replication is stopped and the end of WAL is reported (sealed); waiting for a new primary."),
+    ("nothing-to-seal", "This member cannot take part in choosing a primary: it has no usable data directory."),
     (
         "start-sealed",
-        "PostgreSQL is started in recovery, without an upstream.",
+        "Starting PostgreSQL in recovery, without a replication source.",
     ),
     (
         "waiting-for-lease",
-        "The Grant is there, the first renewal is not confirmed yet.",
+        "Chosen as primary; waiting for the Raft leader to confirm the lease before promoting.",
     ),
-    ("promote", "PostgreSQL is promoted."),
-    ("preparing", "Roles and checks after the promotion."),
+    ("promote", "Promoting PostgreSQL."),
+    ("preparing", "Setting up roles and replication slots after promotion."),
     (
         "tell-promoted",
-        "The start of the new timeline is recorded.",
+        "Recording the start of the new timeline.",
     ),
     (
         "restore-signal",
-        "`standby.signal` is put back under the running primary, so that any other start is read-only.",
+        "Recreating `standby.signal` under the running primary, so that any later start is \
+         read-only.",
     ),
-    ("open-gate", "The epoch is activated: clients are let in."),
+    ("open-gate", "Allowing client connections to the new primary."),
     (
         "waiting-for-activation",
-        "Clients are let in once the epoch is activated.",
+        "Waiting for the new primary to be activated, which allows client connections.",
     ),
     ("serving", "This member is the primary."),
     (
         "steps-down",
-        "This cluster becomes a standby cluster: its primary ends cleanly, so that the other one can have everything.",
+        "Shutting down the primary cleanly to become a standby cluster, so that the remote \
+         cluster receives all WAL.",
     ),
     (
         "stop-to-lower",
-        "The primary stops cleanly, to be restarted in place: only it can record lower values of these parameters.",
+        "Shutting down the primary cleanly for a restart in place, which is required to \
+         lower these parameters.",
     ),
     (
         "lower-parameters",
-        "The primary records lower values of parameters in WAL, by a run without clients, before it is promoted again.",
+        "Recording the lowered parameters in WAL, in single-user mode, before promotion.",
     ),
     (
         "drain",
-        "Writers are fenced until the target of the switchover has everything.",
+        "Switchover: blocking writes until the target has received all WAL.",
     ),
     (
         "undrain",
-        "The switchover was called off: clients are let in again.",
+        "The switchover was cancelled; allowing client connections again.",
     ),
-    ("follow", "The standby is pointed at the primary."),
-    ("following", "The standby follows the primary."),
+    ("follow", "Configuring the standby to stream from its upstream server."),
+    ("following", "This standby is following its upstream server."),
     (
         "stale-truth",
-        "What this member knows is older than what it promised; it waits for newer.",
+        "Waiting for the local cluster state to catch up with a newer epoch that this member \
+         has already seen.",
     ),
     (
         "diverged",
-        "This member's WAL left the primary's line; it is stopped and rewound.",
+        "Stopping PostgreSQL for a rewind: its WAL has diverged from the primary's history.",
     ),
-    ("rewind", "pg_rewind undoes the divergence."),
-    ("clone", "A new copy is made beside the old one."),
+    ("rewind", "Running pg_rewind to remove the diverged WAL."),
+    ("clone", "Cloning a new data directory; an existing one is kept until the clone is complete."),
     (
         "clone-in-place",
-        "Two copies do not fit: the old one is removed first, as postgres.clone_in_place allows.",
+        "Removing the old data directory before cloning: there is not enough disk space for \
+         both, and postgres.clone_in_place is on.",
     ),
     (
         "no-room",
-        "No room to rejoin: two copies do not fit, and the old one is not removed first.",
+        "Cannot rejoin: there is not enough disk space for a clone next to the old data \
+         directory.",
     ),
     ("starting", "PostgreSQL is starting."),
     ("stopping", "PostgreSQL is stopping."),
-    ("unresponsive", "PostgreSQL does not answer."),
+    ("unresponsive", "PostgreSQL is not responding."),
     (
         "cannot-write",
-        "The storage does not take writes; the primary is given up.",
+        "Stopping the primary: its storage does not accept writes.",
     ),
     (
         "cannot-tell",
-        "The state of PostgreSQL could not be seen; nothing is done on a guess.",
+        "Could not determine the state of PostgreSQL; taking no action.",
     ),
-    ("on-request", "An operator asked for it."),
+    ("on-request", "Carrying out an operator's request."),
     (
         "too-little",
-        "Replay is paused because a parameter is lower than the primary's; a new start raises it.",
+        "Restarting the standby: replay is paused because a parameter such as \
+         max_connections is lower than on the primary.",
     ),
     (
         "leaves-source",
-        "The standby that this one was to stream from gives it nothing; it streams from the primary.",
+        "Streaming from the primary instead, because the `replicatefrom` upstream is sending \
+         no WAL.",
     ),
     (
         "asks-archive",
-        "The standby needs WAL that only the archive still has.",
+        "Restoring WAL from the archive, because it is not available by streaming.",
     ),
     (
         "lives-on-archive",
-        "The standby gets its WAL from the archive alone, as its tag `nostream` asks.",
+        "This standby is tagged `nostream` and restores WAL from the archive only.",
     ),
     (
         "unusable",
-        "The data directory cannot be used and a clone would not cure it.",
+        "The data directory is unusable and is not replaced automatically.",
     ),
     (
         "set-aside",
-        "The cluster was restored: what this member had is moved aside and kept until `clusterctl restore confirm`.",
+        "Moving the pre-restore data directory aside; it is kept until `clusterctl restore \
+         confirm`.",
     ),
     (
         "take-restored",
-        "The restored copy takes the place of this member's data directory.",
+        "Installing the restored copy as this member's data directory.",
     ),
     (
         "take-back",
-        "The restore was undone: this member puts back what it had.",
+        "The restore was undone; moving the pre-restore data directory back.",
     ),
     (
         "drop-aside",
-        "The restore is over: what this member had before it is removed.",
+        "Removing the pre-restore data directory, which is no longer needed.",
     ),
 ];
 
 impl Reason {
-    /// Stable code; a row of [`ALL`].
+    /// The stable code, as listed in [`ALL`].
     pub fn code(&self) -> &'static str {
         match self {
             Reason::AllWell => "all-well",
@@ -828,7 +866,7 @@ impl Reason {
         }
     }
 
-    /// What the code means, whatever the details.
+    /// The description of the code, without the details of this occurrence.
     pub fn meaning(&self) -> &'static str {
         let code = self.code();
         ALL.iter()
@@ -836,7 +874,7 @@ impl Reason {
             .map_or("", |(_, meaning)| meaning)
     }
 
-    /// The details of this occurrence; empty when the meaning says it all.
+    /// The details of this occurrence; empty if there are none.
     fn details(&self) -> String {
         match self {
             Reason::MemberChanged(member)
@@ -872,17 +910,17 @@ impl Reason {
             | Reason::MissingMembers(members) => names(members),
             Reason::StandbyLeaves(leaving) | Reason::Degrade(leaving) => named(leaving),
             Reason::StandbySwapped(joining, leaving) => {
-                format!("in: {}; out: {}", names(joining), named(leaving))
+                format!("adding {}; removing {}", names(joining), named(leaving))
             }
-            Reason::ConfirmationsChange(from, to) => format!("{from} to {to}"),
+            Reason::ConfirmationsChange(from, to) => format!("from {from} to {to}"),
             Reason::BeginsOn(timeline) => format!("timeline {timeline}"),
             Reason::Retiring(node) => format!("node {node}"),
-            Reason::WritesWait(have, need) => format!("{have} confirm, {need} are needed"),
+            Reason::WritesWait(have, need) => format!("{have} of {need} required"),
             Reason::ReplicationLost(age) => format!("for {} ms", age.as_millis()),
             Reason::FastForward(member, from) => format!("{member} from {from}"),
             Reason::PrimarySilent(age) => format!("for {} ms", age.as_millis()),
             Reason::Flapping(count) => format!("{count} failovers"),
-            Reason::RolledBack(end, had) => format!("it ends at {end}, and was at {had}"),
+            Reason::RolledBack(end, reached) => format!("WAL ends at {end} but had reached {reached}"),
             Reason::PromotionStalled(member) => member.to_string(),
             Reason::RewindNeedsConsent(member, fork) => format!("{member} lost WAL after {fork}"),
             Reason::LeaseRunning(left) | Reason::BackingOff(left) => {
@@ -933,15 +971,15 @@ impl Reason {
             | Reason::Serving(epoch)
             | Reason::LowerParameters(epoch)
             | Reason::StaleTruth(epoch) => format!("epoch {epoch}"),
-            Reason::GiveBack(epoch, why) => format!("epoch {epoch}: {why}"),
-            Reason::Sealed(epoch, end) => format!("for epoch {epoch} at {end}"),
+            Reason::GiveBack(epoch, cause) => format!("epoch {epoch}: {cause}"),
+            Reason::Sealed(epoch, end) => format!("epoch {epoch}, end of WAL {end}"),
             Reason::Promote(epoch, timeline) => format!("epoch {epoch}, timeline {timeline}"),
             Reason::TellPromoted(epoch, fork) => format!("epoch {epoch} at {fork}"),
             Reason::Follow(member, epoch) | Reason::Following(member, epoch) => {
                 format!("{member}, epoch {epoch}")
             }
-            Reason::Diverged(fork) => format!("fork at {fork}"),
-            Reason::Rewind(member, fork) => format!("from {member} to {fork}"),
+            Reason::Diverged(fork) => format!("diverged at {fork}"),
+            Reason::Rewind(member, fork) => format!("source {member}, diverged at {fork}"),
             Reason::AllWell
             | Reason::LeaseSettled
             | Reason::NobodyToInitialize
@@ -975,7 +1013,7 @@ impl Reason {
 fn named(members: &[(MemberName, String)]) -> String {
     members
         .iter()
-        .map(|(member, why)| format!("{member}: {why}"))
+        .map(|(member, cause)| format!("{member}: {cause}"))
         .collect::<Vec<_>>()
         .join("; ")
 }
@@ -1011,12 +1049,12 @@ mod tests {
         codes.sort_unstable();
         codes.dedup();
         assert_eq!(codes.len(), listed);
-        // The codes as they stand in `code`, whatever they need to be made.
+        // Read the codes from the source of `code`, to avoid constructing every variant.
         let source = include_str!("reason.rs");
-        let begin = source.find("pub fn code").expect("it is above");
-        let end = source.find("pub fn meaning").expect("it is above");
+        let begin = source.find("pub fn code").expect("the function is defined in this file");
+        let end = source.find("pub fn meaning").expect("the function is defined in this file");
         let written = source[begin..end].split("=> \"").skip(1);
-        let mut written: Vec<&str> = written.filter_map(|it| it.split('"').next()).collect();
+        let mut written: Vec<&str> = written.filter_map(|rest| rest.split('"').next()).collect();
         written.sort_unstable();
         written.dedup();
         assert_eq!(written, codes);

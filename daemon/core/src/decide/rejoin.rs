@@ -1,5 +1,5 @@
-//! Come back as a standby: follow, rewind or clone, chosen from the ledger, never from what
-//! pg_rewind says [D3].
+//! Rejoining as a standby: follow, rewind or clone. The choice is based on the ledger, never on the
+//! output of `pg_rewind`.
 
 use std::time::Duration;
 
@@ -15,19 +15,19 @@ use super::member::{Action, MemberVerdict, WalFrom, act, idle};
 use super::reason::Reason;
 use super::{archive_only, cascade, restore, rollback, room, seal};
 
-/// How long a standby tries to stream before a gap in the primary's WAL is believed: what it replays
-/// from its own files first takes time, and its report and the primary's are of different moments. In a standby cluster it
-/// proves its place anew then.
+/// How long a standby tries to stream before a WAL gap is assumed. It first has to replay local
+/// WAL, and its report and the primary's are taken at different times. In a standby cluster, the
+/// divergence check is repeated after this time.
 pub const GAP_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long a standby asks an archive that has nothing new for it before it is cloned: a repository that is away for a
-/// moment must not cost a copy of everything. Judgement.
+/// How long a standby waits for new WAL from the archive before it is cloned, so that a brief
+/// repository outage does not cause a full clone.
 pub const ARCHIVE_PATIENCE: Duration = Duration::from_secs(60);
 
 /// The check that fails while a standby cannot rejoin without an operator.
 pub const REJOIN_CHECK: &str = "rejoin";
 
-/// Follows the promoted holder of `reign`.
+/// The next action towards following the promoted primary of `reign`.
 pub fn follow(view: &MemberView, reign: &Reign) -> MemberVerdict {
     if view.durable.min_epoch > reign.epoch {
         return idle(Reason::StaleTruth(reign.epoch));
@@ -42,7 +42,7 @@ pub fn follow(view: &MemberView, reign: &Reign) -> MemberVerdict {
         PostgresStatus::Standby(standby) => running(view, reign, standby),
         PostgresStatus::Stopped(_) if !view.set.is_empty => super::member::leftovers(),
         PostgresStatus::Stopped(stopped) => stopped_server(view, reign, stopped),
-        PostgresStatus::Empty => clone(view, reign, "no data yet"),
+        PostgresStatus::Empty => clone(view, reign, "no data directory"),
         PostgresStatus::Unusable {
             why,
             clone_would_cure: true,
@@ -51,14 +51,14 @@ pub fn follow(view: &MemberView, reign: &Reign) -> MemberVerdict {
             why,
             clone_would_cure: false,
         } => idle(Reason::Unusable(why.clone())),
-        // It is consistent only with what its source had written by the end of the rewind. A later
-        // primary may never have got that; then it would start for ever.
+        // A rewound server becomes consistent only at the LSN its source had reached. A later
+        // primary may not have that WAL, and startup would never finish.
         PostgresStatus::Starting {
             rewound_for: Some(epoch),
             ..
         } if *epoch != reign.epoch => {
-            let what = format!("rewind from the primary of epoch {epoch}");
-            act(Action::StopDiverged, Reason::InterruptedWork(what))
+            let operation = format!("rewind from the primary of epoch {epoch}");
+            act(Action::StopDiverged, Reason::InterruptedWork(operation))
         }
         PostgresStatus::Starting { .. } => idle(Reason::Starting),
         PostgresStatus::Stopping => idle(Reason::Stopping),
@@ -73,14 +73,16 @@ pub fn follow(view: &MemberView, reign: &Reign) -> MemberVerdict {
     }
 }
 
-/// A clone that was asked for, and nothing else that was.
+/// Carries out a pending reinit request and ignores other kinds.
 pub(super) fn reinit(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     on_request(view, reign).filter(|verdict| matches!(verdict.action, Action::Clone { .. }))
 }
 
-/// The oldest open request for this standby, unless it is carried out: then the next one waits until its
-/// end is recorded. A member tells of one, the last; two would be carried out in turn for ever while the
-/// leader waits for something else, and a standby that is restarted again and again confirms nothing.
+/// Carries out the oldest open request for this standby. Once it is done, the next one waits until
+/// the leader has recorded the result.
+///
+/// A member reports only its last completed request. Two open requests would otherwise alternate
+/// indefinitely, and a standby that keeps restarting acknowledges no commits.
 fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     let request = view.state.next_request_of(view.me)?;
     if view.done_request == Some(&request.id) {
@@ -89,11 +91,11 @@ fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     let id = request.id.clone();
     let text = format!("{} by {}", request.kind.verb(), request.by);
     match &request.kind {
-        // Without a server there is nothing to restart: the ordinary rules bring one up first, and
-        // deal with whatever an earlier life of this daemon has left.
+        // Without a running server there is nothing to restart. The normal rules first clean up
+        // after a previous daemon process and start one.
         RequestKind::Restart { .. } if has_server(view) => {
             if confirms(view, reign) && !view.state.is_spared(view.me) {
-                let text = format!("{text}, once no commit waits for this member");
+                let text = format!("{text}, once this member is no longer a synchronous standby");
                 return Some(idle(Reason::OnRequest(text)));
             }
             Some(act(
@@ -117,14 +119,14 @@ fn on_request(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     }
 }
 
-/// It streams in this epoch: the leader can take it out of the rule and let others confirm.
+/// Whether the standby streams in this epoch, so that the leader can replace it in the sync quorum.
 fn confirms(view: &MemberView, reign: &Reign) -> bool {
     let PostgresStatus::Standby(standby) = view.postgres else {
         return false;
     };
     let follows = standby.follows.as_ref();
-    follows.is_some_and(|it| it.epoch == reign.epoch)
-        && standby.receiver.as_ref().is_some_and(|it| it.is_streaming)
+    follows.is_some_and(|upstream| upstream.epoch == reign.epoch)
+        && standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming)
 }
 
 fn has_server(view: &MemberView) -> bool {
@@ -134,22 +136,25 @@ fn has_server(view: &MemberView) -> bool {
     )
 }
 
-/// Whether data here may be replaced by what this primary has: once it is activated. In `strict` also
-/// before, when nobody is named who could confirm its start: it waits for this very copy then, it has
-/// every acknowledged write (its Grant blocked every live rule), and until it is activated nobody is
-/// promoted who might lack one. Who was named with data that is gone since cannot confirm; nor can this
-/// member, if it is named: it asks because what it has is not the primary's.
+/// Whether local data may be overwritten from this primary, which normally requires an activated
+/// epoch.
+///
+/// In `strict` mode it is allowed earlier if too few listed standbys can acknowledge the promotion
+/// LSN, because activation then depends on this copy. That is safe: the grant blocked every live
+/// sync quorum, so the primary has every acknowledged commit, and no member that might lack one is
+/// promoted before activation. Listed standbys whose incarnation has changed cannot acknowledge,
+/// and neither can this member, whose data does not match the primary's.
 pub(super) fn may_copy(view: &MemberView, reign: &Reign) -> bool {
     let of_epoch = |rule: &&Rule| rule.epoch == reign.epoch;
     let newest = view.state.live_rules.iter().rev().find(of_epoch);
-    let can_confirm = |(name, life): &(&MemberName, &Incarnation)| {
+    let can_acknowledge = |(name, incarnation): &(&MemberName, &Incarnation)| {
         let member = view.state.members.get(*name);
-        *name != view.me && member.is_some_and(|member| member.incarnation == Some(**life))
+        *name != view.me && member.is_some_and(|member| member.incarnation == Some(**incarnation))
     };
-    let waits_for_anybody = newest.is_some_and(|rule| {
-        (rule.set.iter().filter(can_confirm).count() as u64) < u64::from(rule.k)
+    let lacks_standbys = newest.is_some_and(|rule| {
+        (rule.set.iter().filter(can_acknowledge).count() as u64) < u64::from(rule.k)
     });
-    reign.is_activated || view.state.settings.mode == Mode::Strict && waits_for_anybody
+    reign.is_activated || view.state.settings.mode == Mode::Strict && lacks_standbys
 }
 
 fn clone(view: &MemberView, reign: &Reign, why: &str) -> MemberVerdict {
@@ -160,25 +165,27 @@ fn clone(view: &MemberView, reign: &Reign, why: &str) -> MemberVerdict {
 }
 
 fn relation(view: &MemberView, timeline: TimelineId, end: Lsn, reign: &Reign) -> Relation {
-    // The other cluster's timelines are in no ledger here: its history files are compared before a standby is attached.
+    // The ledger does not contain the remote cluster's timelines. History files are compared
+    // instead before a standby is attached.
     if view.state.settings.standby_cluster.is_some() {
         return Relation::OnLine;
     }
     view.state.ledger.relation(timeline, end, reign.timeline)
 }
 
-/// A running standby: provenance is checked at every start and every epoch change
-/// [model-durability H2].
+/// The next action of a running standby. Divergence is checked at every start and every epoch
+/// change.
 fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict {
-    let follows_it = standby.follows.as_ref().is_some_and(|follows| {
+    let is_attached = standby.follows.as_ref().is_some_and(|follows| {
         follows.epoch == reign.epoch && cascade::is_source(view, reign, &follows.member)
     });
-    if follows_it && standby.has_too_little {
-        // Its own configuration has more by now, or its control file says how much it must be [X23].
+    if is_attached && standby.has_too_little {
+        // A restart picks up the higher value, from the configuration or from the control file.
         return act(Action::RestartStandby { request: None }, Reason::TooLittle);
     }
-    if follows_it {
-        // Checked before it was attached; what it replays since then comes from the primary.
+    if is_attached {
+        // Divergence was checked before attaching, and all WAL replayed since came from the
+        // primary.
         return match relation(view, standby.timeline, standby.replayed, reign) {
             Relation::Diverged { fork } if standby.receiver.is_none() => {
                 diverged(view, reign, (standby.timeline, standby.replayed), fork)
@@ -210,7 +217,7 @@ fn running(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict
             archive_only::attach(view, reign).unwrap_or_else(stream)
         }
         Relation::Diverged { fork } => diverged(view, reign, (timeline, end), fork),
-        Relation::Unknown => clone(view, reign, "its timeline is not the cluster's"),
+        Relation::Unknown => clone(view, reign, "its timeline is not in the cluster's history"),
     }
 }
 
@@ -250,44 +257,45 @@ fn attach(to: MemberName, reign: &Reign, from: WalFrom, reason: Reason) -> Membe
     act(action, reason)
 }
 
-/// Attached, and on the primary's line. Left so for ever when the primary has dropped WAL that this
-/// standby never got: the archive may have it, else only a new copy helps.
+/// The next action of an attached standby. If the primary has removed WAL that the standby needs,
+/// it falls back to the archive and then to a clone.
 fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict {
     let changed = archive_only::change(view, reign, standby);
     if let Some(verdict) = changed.or_else(|| cascade::change(view, reign, standby)) {
         return verdict;
     }
-    let upstream = standby.follows.as_ref().map(|it| it.member.clone());
+    let upstream = standby.follows.as_ref().map(|follows| follows.member.clone());
     let upstream = upstream.unwrap_or_else(|| reign.holder.clone());
     let follows = || idle(Reason::Following(upstream.clone(), reign.epoch));
     let tries_for = standby.unattached_for_ms.map(Duration::from_millis);
     if view.state.settings.standby_cluster.is_some() {
-        let tried_enough = tries_for.is_some_and(|tries_for| tries_for >= GAP_PATIENCE);
-        return match (tried_enough, standby.archive_silent_for_ms) {
+        let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= GAP_PATIENCE);
+        return match (has_timed_out, standby.archive_silent_for_ms) {
             (false, _) => follows(),
-            // It goes on with what the other cluster has archived, and its line is compared as soon as that one answers.
+            // Continue from the remote cluster's archive. Histories are compared as soon as the
+            // upstream responds.
             (true, Some(_)) => {
                 let reason = Reason::AsksArchive(format!(
-                    "{upstream} sends it nothing, the archive is asked"
+                    "{upstream} is sending no WAL"
                 ));
                 attach(upstream, reign, WalFrom::Both, reason)
             }
-            // Its line is compared with the upstream's before it is attached again.
+            // Detach, so that its history is compared with the upstream's before it attaches again.
             (true, None) => act(
                 Action::Detach { epoch: reign.epoch },
                 Reason::StopReceiving(reign.epoch),
             ),
         };
     }
-    let is_streaming = standby.receiver.as_ref().is_some_and(|it| it.is_streaming);
+    let is_streaming = standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming);
     let archive = standby.archive_silent_for_ms.map(Duration::from_millis);
     if is_streaming && archive.is_some() {
-        // When its receiver ends next, nothing may be asked that could hang.
+        // Clear `restore_command`, which could hang the next time the WAL receiver exits.
         let reason = Reason::Follow(upstream.clone(), reign.epoch);
         return attach(upstream, reign, WalFrom::Primary, reason);
     }
-    let tried_enough = tries_for.is_some_and(|tries_for| tries_for >= GAP_PATIENCE);
-    if is_streaming || !standby.is_out_of_wal || !tried_enough {
+    let has_timed_out = tries_for.is_some_and(|tries_for| tries_for >= GAP_PATIENCE);
+    if is_streaming || !standby.is_out_of_wal || !has_timed_out {
         return follows();
     }
     let end = standby.received.unwrap_or(Lsn::ZERO).max(standby.replayed);
@@ -295,7 +303,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
     let Some(oldest) = oldest.filter(|_| reign.is_activated) else {
         return follows();
     };
-    let why = format!("its WAL ends at {end}, and the primary keeps WAL from {oldest} on only");
+    let why = format!("its WAL ends at {end}, but the primary's oldest WAL starts at {oldest}");
     match archive {
         None if view.health.reads_archive() => {
             let reason = Reason::AsksArchive(why);
@@ -306,7 +314,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
         }
         Some(_) | None => {}
     }
-    // What is here may be the only other copy of a write that was acknowledged.
+    // A synchronous standby may hold the only other copy of an acknowledged commit.
     let mut rules = view.state.live_rules.iter();
     if rules.any(|rule| rule.set.contains_key(view.me)) {
         return follows();
@@ -314,7 +322,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
     clone(view, reign, &why)
 }
 
-/// Since where the holder of `reign` keeps WAL, as it told lately.
+/// The oldest WAL that the primary retains, according to its last report.
 fn oldest_wal(view: &MemberView, reign: &Reign) -> Option<Lsn> {
     match &view.reports.get(&reign.holder)?.report.postgres {
         PostgresStatus::Primary(primary) if primary.timeline == reign.timeline => {
@@ -324,8 +332,8 @@ fn oldest_wal(view: &MemberView, reign: &Reign) -> Option<Lsn> {
     }
 }
 
-/// Where the WAL of a standby that follows nobody ends: where its replay has come to an end, else, while
-/// replay is held back, what was read from its files.
+/// The end of WAL of a detached standby: where replay ended or, if replay is blocked, the position
+/// read from `pg_wal`.
 fn proven_place(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<(TimelineId, Lsn)> {
     if standby.at_end_of_wal {
         return Some((standby.timeline, standby.proven_end()));
@@ -334,7 +342,7 @@ fn proven_place(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<(
     standby.replay_is_held.then_some((read.timeline, read.end))
 }
 
-/// What has to be done to know it.
+/// The next action towards determining the end of WAL.
 fn prove_place(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdict {
     let epoch = reign.epoch;
     if standby.replay_is_held && view.durable.min_epoch < epoch {
@@ -343,15 +351,15 @@ fn prove_place(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVer
     seal::held(view, epoch, standby).unwrap_or_else(|| idle(Reason::ReadingWal))
 }
 
-/// A stopped server is started sealed first: only recovery can say where its WAL ends. One that was
-/// stopped because it had diverged is rewound.
+/// A stopped server is first started without an upstream, because only recovery can determine its
+/// end of WAL. A server that was stopped for diverging is rewound.
 fn stopped_server(view: &MemberView, reign: &Reign, stopped: &Stopped) -> MemberVerdict {
     let was_diverged = stopped.clean && stopped.was_in_recovery && view.needs_rewind;
     if !was_diverged {
         return act(Action::StartSealed, Reason::StartSealed);
     }
     if view.rewind_impossible {
-        return clone(view, reign, "a rewind is not possible");
+        return clone(view, reign, "pg_rewind is not possible");
     }
     if !may_copy(view, reign) {
         return idle(Reason::WaitingForActivation(reign.epoch));
@@ -360,12 +368,12 @@ fn stopped_server(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Member
         .min_recovery_timeline
         .unwrap_or(stopped.checkpoint_timeline);
     if view.state.settings.standby_cluster.is_some() {
-        return clone(view, reign, "its WAL has left the other cluster's line");
+        return clone(view, reign, "its WAL has diverged from the remote cluster's history");
     }
     match relation(view, timeline, stopped.min_recovery_end, reign) {
-        // The control file lags: the records that left the line lie only in WAL files. pg_rewind
-        // would see no need and leave them, and the next start would replay them again.
-        Relation::OnLine => clone(view, reign, "pg_rewind would not see that it has diverged"),
+        // The control file lags behind the diverged WAL records. `pg_rewind` would do nothing, and
+        // the next start would replay them again.
+        Relation::OnLine => clone(view, reign, "pg_rewind would not detect the divergence"),
         Relation::Diverged { fork } => act(
             Action::Rewind {
                 from: reign.holder.clone(),
@@ -373,23 +381,24 @@ fn stopped_server(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Member
             },
             Reason::Rewind(reign.holder.clone(), fork),
         ),
-        Relation::Unknown => clone(view, reign, "its timeline is not the cluster's"),
+        Relation::Unknown => clone(view, reign, "its timeline is not in the cluster's history"),
     }
 }
 
-/// An interrupted step: the directory is never started with its marker [D4].
+/// The next action for a data directory with a marker of interrupted work or quarantine. It is
+/// never started while the marker exists.
 pub fn interrupted(view: &MemberView, marker: Marker) -> MemberVerdict {
-    let (what, reason) = match marker {
+    let (operation, reason) = match marker {
         Marker::Initdb => interrupted_work("initdb"),
         Marker::Clone => interrupted_work("clone"),
         Marker::Rewind => interrupted_work("rewind"),
         Marker::Strayed => {
-            let what = "it was out of recovery without a grant";
-            (what.to_owned(), Reason::Strayed(what.to_owned()))
+            let operation = "it left recovery without a grant";
+            (operation.to_owned(), Reason::Strayed(operation.to_owned()))
         }
     };
     if !view.set.is_empty {
-        return act(Action::Fence { why: what }, reason);
+        return act(Action::Fence { why: operation }, reason);
     }
     if marker == Marker::Initdb && view.state.system_identifier.is_none() {
         return if view.state.initializer.as_ref() == Some(view.me) {
@@ -403,12 +412,12 @@ pub fn interrupted(view: &MemberView, marker: Marker) -> MemberVerdict {
         .followable()
         .filter(|reign| reign.holder != *view.me)
     {
-        Some(reign) if view.durable.min_epoch <= reign.epoch => clone(view, reign, &what),
+        Some(reign) if view.durable.min_epoch <= reign.epoch => clone(view, reign, &operation),
         Some(_) | None => idle(reason),
     }
 }
 
-fn interrupted_work(what: &str) -> (String, Reason) {
-    let text = format!("work was interrupted: {what}");
-    (text, Reason::InterruptedWork(what.to_owned()))
+fn interrupted_work(operation: &str) -> (String, Reason) {
+    let text = format!("{operation} was interrupted");
+    (text, Reason::InterruptedWork(operation.to_owned()))
 }

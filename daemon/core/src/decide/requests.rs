@@ -1,4 +1,4 @@
-//! Rules: what operators asked for. Every request ends, done or failed.
+//! Leader rules for operator requests. Every request eventually completes or fails.
 
 use std::time::Duration;
 
@@ -11,15 +11,14 @@ use super::cluster::{Verdict, propose};
 use super::lowering;
 use super::reason::Reason;
 
-/// How long one step of a hand-over may take before it is called off (after Revoke it is too late
-/// for that). Judgement: a checkpoint of a busy server takes seconds.
+/// How long a switchover step may take before the switchover is cancelled, which is possible only
+/// before the epoch is revoked. A checkpoint on a busy server takes several seconds.
 pub const STEP_LIMIT: Duration = Duration::from_secs(30);
 
-/// How far behind a target may be when a switchover begins. Unit: bytes. Same as the size of one
-/// default WAL segment.
+/// The maximum replay lag, in bytes, of a switchover target: one default-size WAL segment.
 pub const SWITCHOVER_LAG: u64 = 16 * 1024 * 1024;
 
-/// Switchover, failover, restart of the primary.
+/// Advances a switchover, a forced failover or a restart of the primary.
 pub fn move_primary(view: &ClusterView) -> Verdict {
     for request in view.state.open_requests() {
         let verdict = match &request.kind {
@@ -40,7 +39,7 @@ pub fn move_primary(view: &ClusterView) -> Verdict {
     Verdict::Pass
 }
 
-/// Whether an open request takes the primary's epoch away, be it only to restart it.
+/// Whether an open request ends the primary's epoch, including a restart in place.
 pub fn is_handing_over(view: &ClusterView) -> bool {
     let open = view.state.open_requests();
     open.iter().any(|request| match &request.kind {
@@ -60,19 +59,21 @@ fn is_or_was_holder(view: &ClusterView, request: &Request, member: &MemberName) 
         || reign.is_some_and(|reign| reign.holder == *member)
 }
 
-/// How long ago this leader first saw the request; steps restart with a new leader.
+/// Whether the request has exceeded [`STEP_LIMIT`] since this leader first saw it. The timer
+/// restarts with a new leader.
 fn is_overdue(view: &ClusterView, request: &Request) -> bool {
     view.request_ages
         .get(&request.id)
         .is_some_and(|age| *age > STEP_LIMIT)
 }
 
-/// Its newest report is too old to be acted on, and not so old that it counts as silent: clients
-/// wait meanwhile. A leader of a moment ago has not heard everybody yet; it does a few reports later.
+/// Whether the member's report is too old to act on, but not old enough to call it unreachable. The
+/// margin is short because clients are waiting. A newly elected leader also gets time to receive
+/// reports.
 fn is_late(view: &ClusterView, member: &MemberName) -> bool {
-    let patience = view.fresh_within() * 4;
+    let grace = view.fresh_within() * 4;
     match view.reports.get(member) {
-        Some(seen) => seen.age > view.fresh_within() && seen.age <= patience,
+        Some(seen) => seen.age > view.fresh_within() && seen.age <= grace,
         None => view.leading_for <= view.fresh_within(),
     }
 }
@@ -111,17 +112,17 @@ fn switchover(view: &ClusterView, request: &Request, to: Option<&MemberName>) ->
     match &request.step {
         Step::Accepted => match switchover_target(view, to) {
             Ok(to) => {
-                let text = format!("to {to}: drain");
+                let text = format!("to {to}: draining the primary");
                 step(request, Step::Drain { to }, text)
             }
-            // A leader of a moment ago has not heard everybody yet.
+            // A newly elected leader does not have every member's report yet.
             Err(_) if view.leading_for < view.fresh_within() * 2 => Verdict::Pass,
             Err(why) => fail(request, why),
         },
         Step::Prepare { to } => step(
             request,
             Step::Drain { to: to.clone() },
-            format!("to {to}: drain"),
+            format!("to {to}: draining the primary"),
         ),
         Step::Drain { to } => drained(view, request, to),
         Step::Moving { to } => moving(view, request, to),
@@ -129,7 +130,7 @@ fn switchover(view: &ClusterView, request: &Request, to: Option<&MemberName>) ->
     }
 }
 
-/// The named or the best standby, when it can take over now; else why not.
+/// The requested or best switchover target, or why none can take over now.
 pub fn switchover_target(
     view: &ClusterView,
     wanted: Option<&MemberName>,
@@ -143,7 +144,7 @@ pub(super) fn best_target(
     is_eligible: impl Fn(&MemberName) -> bool,
 ) -> Result<MemberName, String> {
     let Some(reign) = view.state.granted().filter(|reign| reign.is_activated) else {
-        return Err("there is no activated primary to switch over from".to_owned());
+        return Err("there is no active primary to switch over from".to_owned());
     };
     let mut ready = Vec::new();
     let mut refused = Vec::new();
@@ -163,19 +164,19 @@ pub(super) fn best_target(
     ready.sort_by(|left, right| right.0.cmp(&left.0).then_with(|| left.1.cmp(&right.1)));
     match ready.into_iter().next() {
         Some((_, name)) => Ok(name),
-        None if refused.is_empty() => Err("there is no other member with a PostgreSQL".to_owned()),
+        None if refused.is_empty() => Err("there is no other database member".to_owned()),
         None => Err(refused.join("; ")),
     }
 }
 
-/// (priority, received position), or why not.
+/// The member's rank as (priority, received LSN), or why it cannot take over.
 fn may_take_over(
     view: &ClusterView,
     reign: &Reign,
     name: &MemberName,
 ) -> Result<(u32, u64), String> {
     let Some(report) = view.fresh(name) else {
-        return Err("is not heard".to_owned());
+        return Err("is unreachable".to_owned());
     };
     if let Some(why) = view.state.never_promoted(name) {
         return Err(why.to_owned());
@@ -187,9 +188,9 @@ fn may_take_over(
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return Err(format!("is {}", report.postgres.word()));
     };
-    // A planned move is not begun with a wait for all that it has not replayed.
+    // A switchover must not have to wait for a paused standby to replay its backlog.
     if standby.replay_paused {
-        return Err("has paused its replay (pg_wal_replay_resume ends that)".to_owned());
+        return Err("has paused WAL replay (run pg_wal_replay_resume())".to_owned());
     }
     let follows = standby
         .follows
@@ -201,13 +202,13 @@ fn may_take_over(
         .is_some_and(|receiver| receiver.is_streaming);
     match follows.filter(|_| streams) {
         None if standby.lives_on_archive => {
-            return Err("lives on the archive (nostream)".to_owned());
+            return Err("restores WAL from the archive only (nostream)".to_owned());
         }
         None => return Err("is not streaming from the primary".to_owned()),
         Some(follows) if follows.member != reign.holder => {
             let source = &follows.member;
             return Err(format!(
-                "streams from {source}, not from the primary itself (replicatefrom)"
+                "streams from {source} instead of the primary (replicatefrom)"
             ));
         }
         Some(_) => {}
@@ -220,19 +221,20 @@ fn may_take_over(
         })
         .map_or(0, |flushed| standby.replayed.bytes_behind(flushed));
     if behind > SWITCHOVER_LAG {
-        return Err(format!("is {behind} bytes behind in replay"));
+        return Err(format!("has a replay lag of {behind} bytes"));
     }
     Ok((priority, standby.end_of_wal().0))
 }
 
-/// Waits until the primary reports that writers are fenced and the target has everything.
+/// Waits until the primary reports that writes are blocked and the target has all WAL.
 fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
     let Some(reign) = view.state.granted() else {
-        // Revoked after the drain, or the primary was lost meanwhile: succession prefers the target.
+        // The epoch was revoked after the drain, or the primary was lost. `succession` prefers the
+        // target.
         return step(
             request,
             Step::Moving { to: to.clone() },
-            format!("to {to}: no primary now"),
+            format!("to {to}: waiting for promotion"),
         );
     };
     if reign.holder == *to {
@@ -240,7 +242,7 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
     }
     match may_take_over(view, reign, to) {
         Ok(_) => {}
-        // One report that is late, on a busy host, is no reason to call it off.
+        // One late report from a busy host does not cancel the switchover.
         Err(_) if is_late(view, to) => return Verdict::Pass,
         Err(why) => return fail(request, format!("{to} {why}")),
     }
@@ -249,23 +251,25 @@ fn drained(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         .and_then(|report| report.drained.as_ref())
         .is_some_and(|(id, _)| *id == request.id);
     if is_drained {
-        // The step becomes Moving while the old primary is being killed: clients wait for this one.
+        // Revoke first, because clients are waiting. The step becomes `Moving` while the old
+        // primary is being killed.
         return propose(
             Command::Revoke {
                 epoch: reign.epoch,
                 reason: request.kind.verb().to_owned(),
             },
-            Reason::Switchover(format!("to {to}: drained, revoke")),
+            Reason::Switchover(format!("to {to}: primary drained, revoking its epoch")),
         );
     }
     if is_overdue(view, request) {
         return fail(request, "the primary did not drain in time".to_owned());
     }
-    // Not a Wait: a silent primary must still be judged by the next rules.
+    // Not `Wait`: the next rules must still be able to detect a lost primary.
     Verdict::Pass
 }
 
-/// The step is Moving: revoke once, then see who got it.
+/// The `Moving` step: revokes the epoch once, then ends the request according to which member was
+/// promoted.
 fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
     let Some(reign) = view.state.granted() else {
         return Verdict::Pass;
@@ -276,7 +280,7 @@ fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
                 epoch: reign.epoch,
                 reason: request.kind.verb().to_owned(),
             },
-            Reason::Switchover(format!("to {to}: revoke")),
+            Reason::Switchover(format!("to {to}: revoking the primary's epoch")),
         );
     }
     if !reign.is_activated {
@@ -296,7 +300,7 @@ fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
             }
         };
     }
-    let why = view.fresh(to).and_then(|it| it.not_promotable.first());
+    let why = view.fresh(to).and_then(|report| report.not_promotable.first());
     let why = why.map_or(String::new(), |why| format!(", which {why}"));
     fail(
         request,
@@ -313,7 +317,7 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
             if view.fresh(to).is_none() {
                 return match is_late(view, to) {
                     true => Verdict::Pass,
-                    false => fail(request, format!("{to} is not heard")),
+                    false => fail(request, format!("{to} is unreachable")),
                 };
             }
             propose(
@@ -326,7 +330,7 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         }
         Step::Moving { to } => {
             if view.state.granted().is_none() && is_overdue(view, request) {
-                return fail(request, format!("{to} has not sealed in time"));
+                return fail(request, format!("{to} did not report its end of WAL in time"));
             }
             moving(view, request, to)
         }
@@ -347,33 +351,35 @@ fn restart_primary(view: &ClusterView, request: &Request, member: &MemberName) -
             },
             Reason::RestartRequested(member.clone()),
         ),
-        // It stops by itself and gives its epoch back; revoked, it would be killed.
+        // The primary shuts down and releases its epoch by itself. Revoking it would kill
+        // PostgreSQL.
         Step::Moving { .. } if lowering::stops(view, request) => Verdict::Pass,
         Step::Moving { to } => moving(view, request, to),
         Step::Rolling { .. } | Step::Ended(_) => Verdict::Pass,
     }
 }
 
-/// Whoever asked said how long it may take. Without the request the ordinary rules go on: a primary that
-/// does not come back is replaced.
+/// Fails a request that has exceeded its own timeout. The normal rules then apply, so a primary
+/// that does not come back is replaced.
 fn over_its_limit(view: &ClusterView, request: &Request) -> Option<Verdict> {
     let limit = Duration::from_millis(request.limit_ms?);
     let age = view.request_ages.get(&request.id)?;
-    let why = || format!("not done within {} s", limit.as_secs());
+    let why = || format!("timed out after {} s", limit.as_secs());
     (*age > limit).then(|| fail(request, why()))
 }
 
-/// Restart of a standby, reload, reinit: the member does it, the leader records the end.
+/// Records the result of requests that a member carries out itself: standby restart, reload and
+/// reinit.
 pub fn members(view: &ClusterView) -> Verdict {
     for request in view.state.open_requests() {
         let Some(member) = request.kind.carried_out_by() else {
             continue;
         };
-        let holds = view
+        let is_primary = view
             .state
             .granted()
             .is_some_and(|reign| reign.holder == *member);
-        if holds && matches!(request.kind, RequestKind::Reinit { .. }) {
+        if is_primary && matches!(request.kind, RequestKind::Reinit { .. }) {
             return fail(request, format!("{member} has become the primary"));
         }
         if let Some(verdict) = over_its_limit(view, request) {
@@ -381,7 +387,7 @@ pub fn members(view: &ClusterView) -> Verdict {
         }
         let Some(report) = view.fresh(member) else {
             if is_overdue(view, request) {
-                return fail(request, format!("{member} is not heard"));
+                return fail(request, format!("{member} is unreachable"));
             }
             continue;
         };
@@ -393,11 +399,11 @@ pub fn members(view: &ClusterView) -> Verdict {
             }
         );
         if is_from_backup && !report.health.reads_repository {
-            let why = format!("{member} has no repository of backups that it can read");
+            let why = format!("{member} cannot read a backup repository");
             return fail(request, why);
         }
         if report.done_request.as_ref() == Some(&request.id) {
-            return done(request, format!("{} of {member} done", request.kind.verb()));
+            return done(request, format!("{} of {member} completed", request.kind.verb()));
         }
     }
     Verdict::Pass

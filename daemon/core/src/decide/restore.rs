@@ -1,7 +1,8 @@
-//! The cluster is put back to an earlier moment, or that is undone: what the leader does for it, and what each member
-//! does with its data.
+//! In-place point-in-time restore of the cluster, and its undo: the leader's rule and the members'
+//! steps.
 //!
-//! Nothing is destroyed here. Whatever a member had is moved aside as it is, and stays until the restore is confirmed.
+//! No data is destroyed. Each member's pre-restore data directory is moved aside unchanged and kept
+//! until the restore is confirmed.
 
 use std::time::Duration;
 
@@ -16,23 +17,24 @@ use super::quarantine;
 use super::reason::Reason;
 use super::rejoin::may_copy;
 
-/// So long the member that makes the copy may be silent. Judgement: longer than a host takes to boot, after which it
-/// goes on; nobody but the operator waits.
+/// How long the member preparing the restored copy may be unreachable. Longer than a reboot, after
+/// which it resumes; clients are not waiting.
 pub const SILENCE_LIMIT: Duration = Duration::from_secs(600);
 
-/// So long the cluster waits until members have put back what they had. Judgement: a stop of PostgreSQL and some
-/// renames; outside `async` nothing is lost by going on.
+/// How long an undo waits for members to move their pre-restore data back, which takes a shutdown
+/// and a few renames. Except in `async` mode, continuing without them loses no data.
 pub const RETURN_LIMIT: Duration = Duration::from_secs(60);
 
-/// Rule: once the copy is there the primary is taken away and another generation begins; the same when it is undone.
+/// Leader rule: revokes the epoch and starts a new generation once the restored copy is ready, or
+/// when the restore is undone.
 pub fn turn(view: &ClusterView) -> Verdict {
-    let Some(restore) = view.state.restore.as_ref().filter(|it| it.is_open()) else {
+    let Some(restore) = view.state.restore.as_ref().filter(|restore| restore.is_open()) else {
         return Verdict::Pass;
     };
     if restore.stage == RestoreStage::Copying {
         return copier_lost(view, restore);
     }
-    // A hand-over that had begun comes to its end first.
+    // A switchover in progress finishes first.
     if !restore.wants_to_turn() || view.state.moving_request().is_some() {
         return Verdict::Pass;
     }
@@ -59,7 +61,7 @@ fn copier_lost(view: &ClusterView, restore: &Restore) -> Verdict {
         return Verdict::Pass;
     }
     let why = format!(
-        "{member} was not heard for {} s while it made the copy; nothing was touched",
+        "{member} became unreachable for {} s while preparing the restore; no data was changed",
         SILENCE_LIMIT.as_secs()
     );
     let fail = Command::FailRestore {
@@ -69,42 +71,42 @@ fn copier_lost(view: &ClusterView, restore: &Restore) -> Verdict {
     propose(fail, Reason::RestoreVoid(member.clone()))
 }
 
-/// Whom the first primary of a generation waits for: the one with the copy, or those who still have to put back what
-/// they had.
+/// The members that the first promotion of a generation waits for: the one with the restored copy
+/// or, after an undo, those still moving their pre-restore data back.
 pub fn awaited(view: &ClusterView) -> Option<Reason> {
     let target = view.state.epoch().next();
-    if let Some((member, life)) = view.state.awaited_copy() {
-        let seal = view.fresh(member).and_then(|it| it.seal.as_ref());
-        let is_sealed = seal.is_some_and(|it| it.target == target && it.incarnation == *life);
+    if let Some((member, incarnation)) = view.state.awaited_copy() {
+        let seal = view.fresh(member).and_then(|report| report.seal.as_ref());
+        let is_sealed = seal.is_some_and(|seal| seal.target == target && seal.incarnation == *incarnation);
         return (!is_sealed).then(|| Reason::RestoreWaits(vec![member.clone()]));
     }
     let restore = view.state.restore.as_ref()?;
-    let is_back = restore.stage == RestoreStage::Undone && view.state.has_turned();
-    if !is_back || view.ended_age >= RETURN_LIMIT {
+    let is_undone = restore.stage == RestoreStage::Undone && view.state.has_turned();
+    if !is_undone || view.ended_age >= RETURN_LIMIT {
         return None;
     }
     let has_aside = |name: &&MemberName| {
         let report = view.fresh(name);
-        report.is_some_and(|it| it.health.keeps_aside.as_ref() == Some(&restore.id))
+        report.is_some_and(|report| report.health.keeps_aside.as_ref() == Some(&restore.id))
     };
     let all = view.state.databases().map(|(name, _)| name);
     let members: Vec<MemberName> = all.filter(has_aside).cloned().collect();
     (!members.is_empty()).then_some(Reason::RestoreWaits(members))
 }
 
-/// Why the restore cannot be undone now, if so: nobody that is heard has what there was before it, so the restored
-/// cluster would be given up for nothing. Found by the simulation: the only one with a whole copy had lost its disks.
+/// Why the restore cannot be undone now. Without a reachable copy of the pre-restore data, an undo
+/// would discard the restored cluster and leave nothing to run.
 pub fn cannot_undo(view: &ClusterView) -> Option<String> {
     let restore = view.state.restore.as_ref()?;
     if !matches!(restore.stage, RestoreStage::Turned { .. }) {
         return None;
     }
-    let has_it = |name: &MemberName| {
+    let has_old_data = |name: &MemberName| {
         view.fresh(name)
             .is_some_and(|report| has_before(view.state, restore, report))
     };
     let all = || view.state.databases().map(|(name, _)| name);
-    if all().any(has_it) {
+    if all().any(has_old_data) {
         return None;
     }
     let silent: Vec<&str> = all()
@@ -112,20 +114,21 @@ pub fn cannot_undo(view: &ClusterView) -> Option<String> {
         .map(MemberName::as_str)
         .collect();
     Some(match silent.as_slice() {
-        [] => "no member has a whole copy of what was before the restore".to_owned(),
+        [] => "no member has a complete copy of the pre-restore data".to_owned(),
         silent => format!(
-            "no member that is heard has a whole copy of what was before the restore; not heard: {}",
+            "no reachable member has a complete copy of the pre-restore data; unreachable: {}",
             silent.join(", ")
         ),
     })
 }
 
-/// Kept aside, or where it always was because this member has not joined the restored cluster yet.
+/// Whether the member has pre-restore data, either moved aside or still in place because it has not
+/// joined the restored cluster yet.
 fn has_before(state: &ClusterState, restore: &Restore, report: &MemberReport) -> bool {
     if report.health.keeps_aside.is_some() {
         return report.health.keeps_aside.as_ref() == Some(&restore.id);
     }
-    let place = match &report.postgres {
+    let end_of_wal = match &report.postgres {
         PostgresStatus::Standby(standby) => (standby.timeline, standby.end_of_wal()),
         PostgresStatus::Stopped(stopped) => match stopped.min_recovery_timeline {
             Some(timeline) => (timeline, stopped.min_recovery_end),
@@ -133,11 +136,12 @@ fn has_before(state: &ClusterState, restore: &Restore, report: &MemberReport) ->
         },
         _ => return false,
     };
-    let life = report.incarnation;
-    life.is_some_and(|life| !state.counts((&report.member, life), place))
+    let incarnation = report.incarnation;
+    incarnation.is_some_and(|incarnation| !state.counts((&report.member, incarnation), end_of_wal))
 }
 
-/// What this member does with its data because of a restore, before anything else is done with it.
+/// The member's data directory swap for a restore or undo. It precedes any other use of the
+/// directory.
 pub fn own_part(view: &MemberView) -> Option<MemberVerdict> {
     let restore = view.state.restore.as_ref()?;
     if quarantine::unreleased(view).is_some() {
@@ -157,21 +161,21 @@ pub fn own_part(view: &MemberView) -> Option<MemberVerdict> {
     }
 }
 
-/// It has made the copy: that takes the place of what lies here.
+/// Installs the restored copy on the member that prepared it.
 fn take_copy(view: &MemberView, restore: &Restore) -> Option<MemberVerdict> {
-    let (member, life) = view.state.awaited_copy()?;
-    if member != view.me || view.durable.incarnation == Some(*life) {
+    let (member, incarnation) = view.state.awaited_copy()?;
+    if member != view.me || view.durable.incarnation == Some(*incarnation) {
         return None;
     }
-    let has_room = view.durable.aside.as_ref();
-    if has_room.is_some_and(|aside| aside.restore == restore.id) {
-        let take = Action::TakeRestored { incarnation: *life };
+    let moved_aside = view.durable.aside.as_ref();
+    if moved_aside.is_some_and(|aside| aside.restore == restore.id) {
+        let take = Action::TakeRestored { incarnation: *incarnation };
         return Some(act(take, Reason::TakeRestored));
     }
     Some(set_aside(view, restore))
 }
 
-/// Moves what lies here aside; what an older restore had left there goes first.
+/// Moves the data directory aside, after removing one that an earlier restore left there.
 fn set_aside(view: &MemberView, restore: &Restore) -> MemberVerdict {
     match view.durable.aside {
         Some(_) => act(Action::DropAside, Reason::DropAside),
@@ -184,8 +188,8 @@ fn set_aside(view: &MemberView, restore: &Restore) -> MemberVerdict {
     }
 }
 
-/// What lies here is of before the restore, and the restored cluster has a primary: it is kept as it is, and neither
-/// rewound nor cloned over.
+/// Protects pre-restore data from a rewind or clone by moving it aside before following the
+/// restored primary.
 pub fn keep(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     let restore = view.state.restore.as_ref()?;
     let trunk = view.state.trunk.as_ref()?;
@@ -203,12 +207,12 @@ pub fn keep(view: &MemberView, reign: &Reign) -> Option<MemberVerdict> {
     })
 }
 
-/// All is well here, and what is kept aside is needed no more.
+/// Removes the pre-restore data directory once it is no longer needed and the member is healthy.
 pub fn clear_up(view: &MemberView, verdict: &MemberVerdict) -> Option<MemberVerdict> {
     let aside = view.durable.aside.as_ref()?;
-    let is_calm = matches!(verdict.reason, Reason::Serving(_) | Reason::Following(..));
+    let is_healthy = matches!(verdict.reason, Reason::Serving(_) | Reason::Following(..));
     let restore = view.state.restore.as_ref();
-    let is_needed = restore.is_some_and(|it| it.id == aside.restore && it.is_open());
-    (is_calm && verdict.action == Action::Idle && !is_needed)
+    let is_needed = restore.is_some_and(|restore| restore.id == aside.restore && restore.is_open());
+    (is_healthy && verdict.action == Action::Idle && !is_needed)
         .then(|| act(Action::DropAside, Reason::DropAside))
 }

@@ -18,7 +18,7 @@ use super::room;
 const ATTEMPTS: u32 = 3;
 /// A requested clone fails after this many attempts. An automatic one is retried indefinitely.
 const REQUESTED_CLONE_ATTEMPTS: u32 = 6;
-/// How long other candidates go first after a failed promotion or fast-forward.
+/// How long other candidates are preferred after a failed promotion or fast-forward.
 const STAND_BACK: Duration = Duration::from_secs(10);
 
 /// Actions whose failures are counted together.

@@ -1,7 +1,7 @@
-//! A clone, and what is done when a second copy does not fit beside the old one.
+//! Chooses the source of a clone, and handles a volume that is too small for a second copy.
 //!
-//! Nothing is destroyed before its replacement is proven. Removing the old copy first is the one
-//! exception: the operator of this member allowed it, and enough good copies are seen elsewhere.
+//! The old data directory is kept until its replacement is verified. The only exception is
+//! `clone_in_place`, and only while enough intact copies exist on other members.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::model::{
 use super::member::{Action, MemberVerdict, act, idle};
 use super::reason::Reason;
 
-/// Clones from the holder of `reign`, for this reason; or says why there is no room for it.
+/// Clones this member for the given cause, or reports why it cannot be cloned.
 pub fn clone(
     view: &MemberView,
     reign: &Reign,
@@ -21,11 +21,11 @@ pub fn clone(
     why: String,
 ) -> MemberVerdict {
     let is_primary_asked = is_primary_asked(view, request.as_ref());
-    let asked = request.as_ref().and_then(|id| view.state.requests.get(id));
-    let is_repair = asked.is_some_and(Request::is_repair);
-    let is_from_backup = asked.is_some_and(|asked| {
+    let reinit_request = request.as_ref().and_then(|id| view.state.requests.get(id));
+    let is_repair = reinit_request.is_some_and(Request::is_repair);
+    let is_from_backup = reinit_request.is_some_and(|reinit_request| {
         matches!(
-            asked.kind,
+            reinit_request.kind,
             RequestKind::Reinit {
                 from_backup: true,
                 ..
@@ -44,7 +44,7 @@ pub fn clone(
         request,
         in_place,
     };
-    let Some(room) = view.no_room else {
+    let Some(shortage) = view.no_room else {
         let is_eligible = |name: &MemberName, seen: &Seen| {
             let is_preferred =
                 avoids_primary || view.state.tags_in_force(name, &seen.report.tags).clonefrom;
@@ -57,15 +57,15 @@ pub fn clone(
         let from = donor.unwrap_or(&reign.holder).clone();
         return act(clone(from.clone(), None), Reason::Clone(from, why));
     };
-    // Whoever removes its old copy relies on nobody but the holder.
+    // A clone in place has no copy to fall back on, so it uses only the primary as its source.
     let from = reign.holder.clone();
-    let space = format!("needs {} bytes, has {}", room.needs_bytes, room.has_bytes);
+    let space = format!("{} bytes needed, {} available", shortage.needs_bytes, shortage.has_bytes);
     let corruption = (is_repair || avoids_primary)
         .then(|| "the old copy is kept because corruption was found".to_owned());
-    match must_stay(view, reign, room).or(corruption) {
+    match must_stay(view, reign, shortage).or(corruption) {
         Some(why) => idle(Reason::NoRoom(format!("{space}; {why}"))),
         None => act(
-            clone(from.clone(), Some(room.needs_bytes)),
+            clone(from.clone(), Some(shortage.needs_bytes)),
             Reason::CloneInPlace(from.clone(), space),
         ),
     }
@@ -98,31 +98,31 @@ fn is_primary_asked(view: &MemberView, request: Option<&RequestId>) -> bool {
     })
 }
 
-/// Why a copy that is being made for `me` is not wanted any more: its request was taken back, or somebody insists on
-/// another one. One in the place of the old copy is finished: nothing else is left there.
-pub fn given_up(state: &ClusterState, me: &MemberName, under_way: &Action) -> Option<String> {
+/// Why a clone in progress should be aborted: its request was cancelled, or a forced reinit
+/// supersedes it. A clone in place always continues, because the old data is already gone.
+pub fn given_up(state: &ClusterState, me: &MemberName, running: &Action) -> Option<String> {
     let Action::Clone {
         request,
         in_place: None,
         ..
-    } = under_way
+    } = running
     else {
         return None;
     };
-    let is_open = |id: &RequestId| state.requests.get(id).is_some_and(|it| it.is_open());
+    let is_open = |id: &RequestId| state.requests.get(id).is_some_and(|candidate| candidate.is_open());
     if request.as_ref().is_some_and(|id| !is_open(id)) {
-        return Some("its request was taken back".to_owned());
+        return Some("its request was cancelled".to_owned());
     }
-    let insists = |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member, force: true, .. } if member == me);
+    let is_forced_reinit = |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member, force: true, .. } if member == me);
     let open = state.open_requests();
     let newer = open
         .iter()
-        .find(|it| Some(&it.id) != request.as_ref() && insists(&it.kind));
-    newer.map(|it| format!("{} insists on another one", it.by))
+        .find(|candidate| Some(&candidate.id) != request.as_ref() && is_forced_reinit(&candidate.kind));
+    newer.map(|candidate| format!("superseded by a forced reinit from {}", candidate.by))
 }
 
-/// An eligible standby that streams in this epoch spares the primary the work; it need not
-/// have the newest row, as whoever is cloned goes on from there.
+/// An eligible standby that streams in this epoch, to take load off the primary. It may lag,
+/// because the clone catches up by streaming.
 fn donor<'a>(
     view: &MemberView<'a>,
     reign: &Reign,
@@ -137,7 +137,7 @@ fn donor<'a>(
             && seen.age <= (view.times.renew * 4).max(Duration::from_millis(600))
             && follows(seen, reign)
     };
-    // A copy of a standby begins at a checkpoint it has replayed: there must be one of this timeline.
+    // A base backup from a standby starts at a replayed checkpoint, so this timeline must have one.
     let holder = view.reports.get(&reign.holder)?;
     if holder.report.checkpointed < reign.epoch {
         return None;
@@ -145,25 +145,25 @@ fn donor<'a>(
     view.reports.iter().find(fits).map(|(name, _)| name)
 }
 
-/// Why the old copy is not removed first.
-fn must_stay(view: &MemberView, reign: &Reign, room: &NoRoom) -> Option<String> {
+/// Why the old data directory must not be removed before the clone.
+fn must_stay(view: &MemberView, reign: &Reign, shortage: &NoRoom) -> Option<String> {
     if !view.clones_in_place {
         return Some("postgres.clone_in_place is off".to_owned());
     }
-    if room.even_in_place {
-        return Some("not even in the place of the old copy".to_owned());
+    if shortage.even_in_place {
+        return Some("the clone would not fit even without the old data directory".to_owned());
     }
     if !reign.is_activated {
-        return Some("the primary is not activated".to_owned());
+        return Some("the primary is not active yet".to_owned());
     }
     let mut rules = view.state.live_rules.iter();
     if rules.any(|rule| rule.epoch != reign.epoch || rule.set.contains_key(view.me)) {
-        return Some("a rule counts on this copy".to_owned());
+        return Some("this copy may still be needed to protect acknowledged commits".to_owned());
     }
     if !is_primary(view, reign) {
-        return Some(format!("{} is not seen as primary", reign.holder));
+        return Some(format!("{} is not known to be running as primary", reign.holder));
     }
-    // With the primary alone there would be one good copy, and one disk from none.
+    // Otherwise one disk failure on the primary would lose the last copy.
     let streams = |(name, seen): (&MemberName, &Seen)| {
         name != view.me
             && *name != reign.holder
@@ -171,7 +171,7 @@ fn must_stay(view: &MemberView, reign: &Reign, room: &NoRoom) -> Option<String> 
             && !seen.report.health.is_corrupt()
     };
     (!view.reports.iter().any(streams))
-        .then(|| "no other standby streams: it would leave one good copy".to_owned())
+        .then(|| "no other standby is streaming, so only one copy would remain".to_owned())
 }
 
 fn is_primary(view: &MemberView, reign: &Reign) -> bool {
@@ -185,8 +185,8 @@ pub(super) fn follows(seen: &Seen, reign: &Reign) -> bool {
     let PostgresStatus::Standby(standby) = &seen.report.postgres else {
         return false;
     };
-    let is_its =
-        |it: &crate::model::postgres::Follows| it.member == reign.holder && it.epoch == reign.epoch;
-    standby.follows.as_ref().is_some_and(is_its)
-        && standby.receiver.as_ref().is_some_and(|it| it.is_streaming)
+    let is_primary =
+        |upstream: &crate::model::postgres::Follows| upstream.member == reign.holder && upstream.epoch == reign.epoch;
+    standby.follows.as_ref().is_some_and(is_primary)
+        && standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming)
 }

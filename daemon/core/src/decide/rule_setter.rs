@@ -1,7 +1,8 @@
-//! The primary's side of a rule change: what its daemon does next to `synchronous_standby_names`.
+//! The primary's side of a sync quorum change: the next step for `synchronous_standby_names`.
 //!
-//! Steps two and three of five: set, proven in force, X read. In force is proved by the walsenders,
-//! never read from `SHOW` [X27]. A daemon that lags, or was restarted, touches nothing.
+//! The primary sets the value, verifies that it is in effect, and reads its flush LSN. Verification
+//! uses the walsenders, never `SHOW`, because each walsender picks up a reload separately. A daemon
+//! whose cluster state may be stale changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -9,86 +10,88 @@ use crate::model::confirmation::{FENCE, SyncName, names_text};
 use crate::model::postgres::{Primary, Sender};
 use crate::model::{ClusterState, Epoch, Rule, RuleId};
 
-/// What the primary's daemon looks at.
+/// The inputs of [`next_step`].
 #[derive(Clone, Debug)]
 pub struct SetterView<'a> {
-    /// The truth as applied here; may lag.
+    /// The locally applied cluster state, which may be stale.
     pub state: &'a ClusterState,
     /// The epoch this PostgreSQL was promoted under.
     pub epoch: Epoch,
-    /// The newest rule id of this epoch by the newest confirmed renewal; none = not confirmed, or
-    /// the lease it gave has run out [S12].
+    /// The latest sync quorum id of this epoch according to the last lease renewal; `None` without
+    /// a renewal whose lease is still valid.
     pub confirmed_newest: Option<RuleId>,
-    /// What the running server shows.
+    /// The observed state of the running server.
     pub primary: &'a Primary,
-    /// The highest rule id this PostgreSQL process was ever given, read back from the server.
+    /// The highest sync quorum id ever given to this postmaster, read back from the server.
     pub given: RuleId,
-    /// When the newest configuration was read by the postmaster, Unix milliseconds; none = a reload
-    /// is still on its way.
+    /// When the postmaster loaded the latest configuration, in Unix milliseconds; `None` while a
+    /// reload is pending.
     pub reloaded_unix_ms: Option<u64>,
-    /// A commit was seen waiting in `SyncRep` since the fence was set.
+    /// A commit was seen waiting in `SyncRep` since the fence name was set.
     pub canary_waited: bool,
 }
 
-/// What to do next.
+/// The next step of a sync quorum change on the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetterStep {
-    /// Nothing: the newest rule is in force, or nothing may be touched.
+    /// Do nothing: the latest sync quorum is in effect, or no change is allowed.
     Rest {
-        /// Why nothing is done although something newer may exist; none = all is done.
+        /// Why a possibly newer sync quorum is not applied; `None` if there is nothing to apply.
         why: Option<&'static str>,
     },
-    /// A renewal confirmed from now on has to say that this rule is the newest; one may be asked for.
+    /// Wait for, or request, a lease renewal that confirms this sync quorum as the latest.
     AwaitRenewal,
-    /// Set the fence: the way from '' to names leads over it [A4].
+    /// Set the fence name, which no standby can match. Every change from an empty value to a list
+    /// goes through it.
     SetFence,
-    /// A commit must be seen waiting before anything else.
+    /// Verify that a test commit blocks before continuing.
     Canary,
-    /// Make the rule's id durable in the server (`given`), then set this text and reload.
+    /// Store the quorum id in the server (`given`), then set the value and reload.
     Set {
-        /// Whose.
+        /// The sync quorum id.
         rule: RuleId,
         /// `synchronous_standby_names`.
         text: String,
     },
-    /// These walsenders still work by the old value: wait, or end them; they come back.
+    /// These walsenders still use the old value. Wait, or terminate them so that they reconnect.
     AwaitWalsenders {
-        /// Their names.
+        /// Their application names.
         names: Vec<String>,
     },
-    /// In force. Read the flush position now and report it with epoch, rule and postmaster start.
+    /// The value is in effect. Read the flush LSN and report it with the epoch, quorum id and
+    /// postmaster start time.
     Prove {
-        /// Which.
+        /// The sync quorum id.
         rule: RuleId,
     },
-    /// Somebody counts who is no member's standby: a name that is not ours, one that is without its
-    /// member's slot, or one twice. The rule is not satisfied by it [A11 A12 A13].
+    /// An unknown client counts as synchronous: its name is foreign, duplicated, or used without
+    /// the member's slot. It does not satisfy the sync quorum.
     Foreign {
-        /// The names.
+        /// The application names.
         names: Vec<String>,
-        /// The walsenders that are to end. One that begins or ends looks the same for a moment: it must be
-        /// seen so for longer.
+        /// The walsenders to terminate if the condition persists. A walsender that is starting or
+        /// exiting briefly looks the same.
         pids: Vec<i32>,
     },
-    /// The server was given the newest rule and works by another value: somebody set one over it, and
-    /// commits may pass that nobody confirms. What is not ours is to be taken away.
+    /// The value was overridden outside `clusterd`, so commits may pass unacknowledged. Remove the
+    /// override.
     Overridden,
-    /// A sync standby claims more than this server has: its release pointer is poisoned. Stop at
-    /// once; a new epoch [X28].
+    /// A synchronous standby reports a flush LSN beyond the primary's, so PostgreSQL releases
+    /// commits that were never replicated. Stop immediately and start a new epoch.
     Poisoned {
-        /// Its name.
+        /// The standby's application name.
         name: String,
     },
 }
 
-/// The next step.
+/// Decides the next step.
 pub fn rule_step(view: &SetterView) -> SetterStep {
     if let Some(name) = poisoned(view.primary) {
         return SetterStep::Poisoned { name };
     }
     let of_epoch = |rule: &&Rule| rule.epoch == view.epoch;
     let Some(newest) = view.state.live_rules.iter().rev().find(of_epoch) else {
-        return rest("no rule of this epoch is known here");
+        return rest("the local cluster state has no sync quorum for this epoch");
     };
     let in_force = &view.primary.sync_names;
     let text = names_text(newest);
@@ -99,7 +102,7 @@ pub fn rule_step(view: &SetterView) -> SetterStep {
         return SetterStep::Overridden;
     }
     if view.given >= newest.id {
-        return rest("this server was given a newer rule, or this one was given up for it");
+        return rest("the server already has a newer sync quorum, or this one was abandoned");
     }
     let is_granted = view.state.granted().map(|reign| reign.epoch) == Some(view.epoch);
     if !is_granted {
@@ -120,9 +123,10 @@ pub fn rule_step(view: &SetterView) -> SetterStep {
     }
 }
 
-/// What a server is promoted with: the id it is given, and its sync names. The fence, unless nothing
-/// newer than the first rule can exist: then that rule at once, for no walsender is older than the
-/// server and nobody is let in yet.
+/// The quorum id and `synchronous_standby_names` to promote with.
+///
+/// This is the fence name unless the first sync quorum is known to be the latest. That one can be
+/// set directly, because there are no older walsenders and no clients yet.
 pub fn first_value(
     state: &ClusterState,
     epoch: Epoch,
@@ -141,22 +145,25 @@ fn rest(why: &'static str) -> SetterStep {
     SetterStep::Rest { why: Some(why) }
 }
 
-/// Commits may still pass as under '': a rule of nobody is live, and this server was given it.
+/// Whether commits may still pass without waiting, because this server was given an empty sync
+/// quorum that is still live.
 fn was_empty(view: &SetterView, newest: &Rule) -> bool {
     view.state.live_rules.iter().any(|rule| {
         rule.epoch == view.epoch && rule.k == 0 && rule.id < newest.id && view.given >= rule.id
     })
 }
 
-/// A sync standby's flush beyond the primary's own. The senders were read first.
+/// A synchronous standby whose flush LSN is beyond the primary's. The walsenders were read before
+/// the primary's LSN.
 fn poisoned(primary: &Primary) -> Option<String> {
-    let beyond = |it: &&Sender| it.sync_priority > 0 && it.flushed > primary.flushed;
+    let beyond = |sender: &&Sender| sender.sync_priority > 0 && sender.flushed > primary.flushed;
     let sender = primary.senders.iter().find(beyond)?;
     Some(sender.application_name.clone())
 }
 
-/// Members leaving have priority 0 or no walsender, members joining have one above 0, and when k
-/// changed members staying have a walsender started after the reload.
+/// Verifies that the value is in effect: removed standbys have priority 0 or no walsender, added
+/// ones have a positive priority and, if `k` changed, the remaining ones have a walsender started
+/// after the reload.
 fn prove(view: &SetterView, newest: &Rule) -> SetterStep {
     let senders: Vec<(&Sender, Option<SyncName>)> = view
         .primary
@@ -168,7 +175,7 @@ fn prove(view: &SetterView, newest: &Rule) -> SetterStep {
         return step;
     }
     let Some(reloaded) = view.reloaded_unix_ms else {
-        return rest("the reload is on its way");
+        return rest("the reload is still pending");
     };
     let older = view
         .state
@@ -195,26 +202,26 @@ fn prove(view: &SetterView, newest: &Rule) -> SetterStep {
     }
 }
 
-/// The rule names this standby, by this very name.
+/// Whether the sync quorum lists exactly this name.
 fn names_it(rule: &Rule, name: &SyncName) -> bool {
     rule.epoch == name.epoch && rule.set.get(&name.member) == Some(&name.incarnation)
 }
 
-/// Who has a sync priority and is no member's standby.
+/// Finds synchronous walsenders that do not belong to a member.
 fn foreign(senders: &[(&Sender, Option<SyncName>)], newest: &Rule) -> Option<SetterStep> {
     let mut seen = BTreeSet::new();
-    let mut strangers: Vec<&Sender> = Vec::new();
+    let mut unknown: Vec<&Sender> = Vec::new();
     for (sender, name) in senders {
-        let is_members = |ours: &&SyncName| sender.holds_slot_of(&ours.member);
-        let ours = name.as_ref().filter(is_members);
-        let is_twice = ours.is_some_and(|ours| names_it(newest, ours) && !seen.insert(ours));
-        if sender.sync_priority > 0 && ours.is_none() || is_twice {
-            strangers.push(sender);
+        let holds_own_slot = |ours: &&SyncName| sender.holds_slot_of(&ours.member);
+        let ours = name.as_ref().filter(holds_own_slot);
+        let is_duplicate = ours.is_some_and(|ours| names_it(newest, ours) && !seen.insert(ours));
+        if sender.sync_priority > 0 && ours.is_none() || is_duplicate {
+            unknown.push(sender);
         }
     }
-    let names = strangers.iter().map(|it| it.application_name.clone());
-    (!strangers.is_empty()).then(|| SetterStep::Foreign {
+    let names = unknown.iter().map(|sender| sender.application_name.clone());
+    (!unknown.is_empty()).then(|| SetterStep::Foreign {
         names: names.collect(),
-        pids: strangers.iter().map(|it| it.pid).collect(),
+        pids: unknown.iter().map(|sender| sender.pid).collect(),
     })
 }

@@ -1,5 +1,5 @@
-//! Rule: what is scheduled and due becomes a request, or is dropped with a reason. The wall clock says when to
-//! ask that question; the answer goes by the same facts as a request by hand.
+//! Leader rule: turns a scheduled operation into a request when it is due, or skips it with a
+//! reason. The wall clock only triggers it; the checks are those of a manual request.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::model::{MemberName, MemberReport, PostgresStatus, Schedule};
 use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 
-/// How long after its time something is still begun: a change of the leader takes seconds, and whoever chose a
-/// quiet hour does not want it in another one. Judgement; Patroni's is 1.5 times `loop_wait`, 15 s by default.
+/// How late a scheduled operation may still start. This covers a leader change without leaving the
+/// chosen time window. Patroni allows 1.5 times `loop_wait`, 15 s by default.
 pub const LATEST: Duration = Duration::from_secs(30);
 
-/// The first that is due and can be begun, or has to be dropped.
+/// Starts or skips the first scheduled operation that is due.
 pub fn due(view: &ClusterView) -> Verdict {
     let Some(now) = view.wall_unix_ms else {
         return Verdict::Pass;
@@ -62,7 +62,7 @@ fn drop(schedule: &Schedule, why: String) -> Verdict {
 
 fn too_late(late: Duration, why: &str) -> String {
     let mut text = format!(
-        "too late by {} s ({} s are allowed)",
+        "overdue by {} s (the limit is {} s)",
         late.as_millis().div_ceil(1000),
         LATEST.as_secs()
     );
@@ -73,9 +73,9 @@ fn too_late(late: Duration, why: &str) -> String {
 }
 
 enum NotNow {
-    /// In a moment, perhaps.
+    /// The condition may clear shortly.
     Yet(String),
-    /// What it was bound to is not so.
+    /// A condition of the schedule is not met.
     Never(String),
 }
 
@@ -95,7 +95,7 @@ fn ready(view: &ClusterView, work: &Work) -> Result<(), NotNow> {
 
 fn restart(view: &ClusterView, member: &MemberName, conditions: &Conditions) -> Result<(), NotNow> {
     let Some(report) = view.fresh(member) else {
-        return Err(NotNow::Yet(format!("{member} is not heard")));
+        return Err(NotNow::Yet(format!("{member} is unreachable")));
     };
     let unmet = unmet(report, conditions);
     if unmet.is_empty() {
@@ -105,20 +105,20 @@ fn restart(view: &ClusterView, member: &MemberName, conditions: &Conditions) -> 
     Err(NotNow::Never(text))
 }
 
-/// Every condition that does not hold, as what is so instead.
+/// Describes each condition that the member does not meet.
 pub fn unmet(report: &MemberReport, conditions: &Conditions) -> Vec<String> {
     let mut unmet = Vec::new();
     let postgres = &report.postgres;
-    if let Some(of) = conditions.of_unix_ms
-        && started(postgres) != Some(of)
+    if let Some(scheduled_start) = conditions.of_unix_ms
+        && started(postgres) != Some(scheduled_start)
     {
         unmet.push(match started(postgres) {
-            Some(_) => "was started anew since this was scheduled".to_owned(),
+            Some(_) => "has been restarted since this was scheduled".to_owned(),
             None => format!("is {}", postgres.word()),
         });
     }
     if let Some(role) = conditions.role {
-        let is = match postgres {
+        let actual = match postgres {
             PostgresStatus::Primary(_)
             | PostgresStatus::Unresponsive {
                 was_primary: true, ..
@@ -126,40 +126,40 @@ pub fn unmet(report: &MemberReport, conditions: &Conditions) -> Vec<String> {
             PostgresStatus::Standby(_) | PostgresStatus::Unresponsive { .. } => Some(Role::Replica),
             _ => None,
         };
-        if is != Some(role) {
-            let is = is.map_or(postgres.word(), Role::word);
-            unmet.push(format!("is {is}, not {}", role.word()));
+        if actual != Some(role) {
+            let actual = actual.map_or(postgres.word(), Role::word);
+            unmet.push(format!("is {actual}, not {}", role.word()));
         }
     }
     if let Some(wanted) = conditions.older_than {
         match running_version(report) {
             Some(version) if version < wanted => {}
             Some(version) => unmet.push(format!(
-                "runs {}, which is not below {}",
+                "runs version {}, which is not older than {}",
                 version_text(version),
                 version_text(wanted)
             )),
-            None => unmet.push("does not tell its version".to_owned()),
+            None => unmet.push("has not reported its version".to_owned()),
         }
     }
     if conditions.pending && report.pending_restart().is_empty() {
-        unmet.push("waits for no restart".to_owned());
+        unmet.push("has no pending restart".to_owned());
     }
     unmet
 }
 
-/// The version of the server that runs: where a newer one is installed, not that one's.
+/// The version of the running server, even if a newer one is installed.
 fn running_version(report: &MemberReport) -> Option<u32> {
     let mut pending = report.pending_restart().iter();
-    let Some(newer) = pending.find(|it| it.name == SERVER_VERSION) else {
+    let Some(newer) = pending.find(|parameter| parameter.name == SERVER_VERSION) else {
         return report.server_version;
     };
-    // A distribution's words may follow: `15.18 (Debian 15.18-0+deb12u1)`.
+    // A distribution suffix may follow: `15.18 (Debian 15.18-0+deb12u1)`.
     let number = newer.from.split_whitespace().next()?;
     version_number(number).ok()
 }
 
-/// When the server that runs was started, Unix milliseconds.
+/// The start time of the running server, in Unix milliseconds.
 pub fn started(postgres: &PostgresStatus) -> Option<u64> {
     match postgres {
         PostgresStatus::Primary(primary) => Some(primary.started_unix_ms),

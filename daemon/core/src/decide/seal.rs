@@ -1,5 +1,5 @@
-//! What a member does before it may vote with its position: promise, stop receiving, prove the end
-//! of WAL.
+//! Sealing a member for a failover: persist `min_epoch`, stop the WAL receiver and determine the
+//! end of WAL.
 
 use crate::model::Epoch;
 use crate::model::PostgresStatus;
@@ -11,7 +11,7 @@ use crate::model::view::MemberView;
 use super::member::{Action, MemberVerdict, act, idle};
 use super::reason::Reason;
 
-/// Brings this member to "sealed for `target`". PostgreSQL is not a primary here any more.
+/// The next action towards being sealed for `target`. The member must no longer be primary.
 pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
     if view.durable.incarnation.is_none() {
         return idle(Reason::NothingToSeal("no data directory".to_owned()));
@@ -39,8 +39,8 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
         }
         PostgresStatus::Stopped(_) if !view.set.is_empty => super::member::leftovers(),
         PostgresStatus::Stopped(stopped) => match view.seal.filter(|seal| seal.target == target) {
-            // A standby's end is proven by its own recovery; a former primary's is read at once,
-            // so that the leader knows it while recovery starts.
+            // A standby's end of WAL comes from its own recovery. A former primary's is read from
+            // the files first, so that the leader has it while recovery starts.
             None if stopped.was_in_recovery || view.cannot_read_wal => {
                 act(Action::StartSealed, Reason::StartSealed)
             }
@@ -57,7 +57,7 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
         PostgresStatus::Stopping => idle(Reason::Stopping),
         PostgresStatus::Unresponsive { for_ms, .. } => super::member::unresponsive(*for_ms),
         PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
-        PostgresStatus::Empty => idle(Reason::NothingToSeal("the directory is empty".to_owned())),
+        PostgresStatus::Empty => idle(Reason::NothingToSeal("the data directory is empty".to_owned())),
         PostgresStatus::Unusable { why, .. } => idle(Reason::NothingToSeal(why.clone())),
         PostgresStatus::Primary(_) => act(
             Action::Fence {
@@ -68,8 +68,8 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
     }
 }
 
-/// Replay that is held back proves nothing, and may be so for hours: where the WAL ends is read from
-/// its files. Nobody is followed any more, so nothing is added meanwhile.
+/// Reads the end of WAL from the files if replay is blocked, which can last hours. The standby is
+/// detached, so no more WAL can arrive.
 pub(super) fn held(view: &MemberView, target: Epoch, standby: &Standby) -> Option<MemberVerdict> {
     (standby.replay_is_held && !view.cannot_read_wal).then(|| {
         act(
@@ -79,8 +79,8 @@ pub(super) fn held(view: &MemberView, target: Epoch, standby: &Standby) -> Optio
     })
 }
 
-/// Another member is to fetch what this one has. After a new start a server hands on only what it has
-/// replayed, so nothing may hold that back.
+/// Unblocks replay on the source of a fast-forward. After a restart, a standby sends only the WAL
+/// that it has replayed.
 fn lend(
     view: &MemberView,
     target: Epoch,
@@ -89,11 +89,11 @@ fn lend(
 ) -> Option<MemberVerdict> {
     let wanted = view.state.fast_forward.as_ref()?;
     let is_source = wanted.target == target && wanted.from == *view.me;
-    let hands_on = standby.end_of_wal() >= seal.end;
-    (is_source && standby.replay_is_held && !hands_on).then(|| replay_everything(target))
+    let can_send_all = standby.end_of_wal() >= seal.end;
+    (is_source && standby.replay_is_held && !can_send_all).then(|| replay_everything(target))
 }
 
-/// Lifts whatever holds replay back.
+/// Lifts a replay pause or apply delay.
 pub(super) fn replay_everything(epoch: Epoch) -> MemberVerdict {
     act(
         Action::ReplayEverything { epoch },
@@ -101,8 +101,8 @@ pub(super) fn replay_everything(epoch: Epoch) -> MemberVerdict {
     )
 }
 
-/// The leader chose this member, and another sealed one has more: only what both have sealed for
-/// may be fetched, and the seal is given anew afterwards [model-durability H11].
+/// Fetches missing WAL if the leader chose this member and another one is ahead. Both must be
+/// sealed for the same epoch, and this member seals again afterwards.
 fn fast_forward(
     view: &MemberView,
     target: Epoch,
@@ -123,7 +123,7 @@ fn fast_forward(
     if is_done || !is_on_line {
         return None;
     }
-    // It asks for more only when it has replayed what it has.
+    // A standby requests more WAL only after replaying what it has.
     if standby.replay_is_held {
         return Some(replay_everything(target));
     }

@@ -1,19 +1,21 @@
-//! Logical slots before PostgreSQL 17, which copies none to standbys: a standby begins with the primary's, as it reads
-//! slots only when it starts, and moves it along [D20 M5].
+//! Logical slot failover before PostgreSQL 17, which does not synchronize slots itself.
 //!
-//! The surprise: a copy that is there need not be whole. Decoding begins where PostgreSQL has kept the transactions of that
-//! moment, and needs rows of catalogs that the primary keeps only once it knows of the copy. A consumer of such a slot
-//! would miss changes and never learn of it.
+//! A standby installs a copy of the primary's slot at startup, the only time PostgreSQL reads slot
+//! files, and then advances it.
+//!
+//! A copy may exist and still be incomplete. Decoding needs a serialized snapshot at its restart
+//! point, and catalog rows that the primary retains only once it knows about the copy. A consumer
+//! of an incomplete copy would silently miss changes.
 
 use crate::model::slots::{FoundSlot, KnownSlot, PermanentSlot, SlotReport};
 
 use super::slots::{SlotPlan, SlotStep, SlotsView};
 
-/// So many looks in a row its consumer seems to be further here than on the primary, before that is believed: reports
-/// come late.
+/// How many consecutive checks must find the copy ahead of the primary's slot before it counts as
+/// stale. Reports from the primary can lag.
 const BELIEVED_AFTER: u32 = 5;
 
-/// What becomes of one on a standby, and what is wrong with it.
+/// Plans the steps for one logical slot on a standby and returns its problem, if any.
 pub(super) fn on_standby(
     view: &SlotsView,
     (name, wanted): (&String, &PermanentSlot),
@@ -21,16 +23,17 @@ pub(super) fn on_standby(
     known: &mut KnownSlot,
     plan: &mut SlotPlan,
 ) -> Option<String> {
-    let primary = view.primary.iter().find(|it| it.name == *name);
+    let primary = view.primary.iter().find(|slot| slot.name == *name);
     let Some(found) = found else {
-        if let Some(state) = primary.and_then(|it| it.state.as_ref()) {
+        if let Some(state) = primary.and_then(|slot| slot.state.as_ref()) {
             plan.begins_with.insert(name.clone(), state.clone());
         }
-        let why = "is not here yet: this server begins with the primary's when it starts (clusterctl restart --pending)";
-        return Some(why.to_owned());
+        let problem = "is not on this standby yet; it is copied from the primary at the next restart \
+         (clusterctl restart --pending)";
+        return Some(problem.to_owned());
     };
     if !found.is_same(wanted) {
-        return Some("is another slot here".to_owned());
+        return Some("exists here with a different definition".to_owned());
     }
     let primary = primary?;
     learn(view, primary, known);
@@ -47,23 +50,23 @@ pub(super) fn on_standby(
         let step = SlotStep::Decode(name.clone(), database.clone(), to);
         plan.steps.push(step);
     }
-    let why = match is_whole(found, known) {
-        _ if found.is_lost => "lacks WAL that was removed",
-        // Of a moment ago, when it counted.
+    let problem = match is_whole(found, known) {
+        _ if found.is_lost => "has been invalidated: required WAL was removed",
+        // The copy is complete and may only seem ahead because the primary's report lags.
         true if known.is_ahead_for < BELIEVED_AFTER => return None,
-        true => "is of a time when this server was the primary",
-        false => "does not hold all that its consumer would need: it does once that has moved on",
+        true => "is left over from when this server was the primary",
+        false => "is not ready for failover until its consumer has advanced further",
     };
     plan.unfinished.push(name.clone());
-    Some(why.to_owned())
+    Some(problem.to_owned())
 }
 
-/// From which transaction on the primary keeps rows for the slots here: those that its own slot needed when it first knew
-/// of them.
+/// Records the oldest transaction whose catalog rows the primary retains for this standby: the
+/// `catalog_xmin` of the primary's slot when it first received this standby's feedback.
 fn learn(view: &SlotsView, primary: &SlotReport, known: &mut KnownSlot) {
     let own = view.me.slot_name();
     let mut slots = view.primary.iter();
-    let is_known = slots.any(|it| it.name == own && it.catalog_xmin.is_some());
+    let is_known = slots.any(|slot| slot.name == own && slot.catalog_xmin.is_some());
     let epoch = view.state.epoch();
     known.kept_from = match known.kept_from {
         _ if !is_known => None,
@@ -77,7 +80,7 @@ fn is_whole(found: &FoundSlot, known: &KnownSlot) -> bool {
     found.has_snapshot && is_kept.is_some_and(|((_, from), needs)| !is_before(needs, from))
 }
 
-/// As PostgreSQL compares transactions, whose numbers begin anew.
+/// Compares transaction ids modulo 2^32, as PostgreSQL does.
 fn is_before(left: u32, right: u32) -> bool {
     left != right && right.wrapping_sub(left) < 1 << 31
 }

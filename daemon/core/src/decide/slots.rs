@@ -1,7 +1,7 @@
-//! Which slots a server has: those of members, the permanent ones of the settings, and what is given up
-//! first when they keep more WAL than the volume holds [D20 M1 M5].
+//! Replication slot management: member slots, permanent slots, and which slot to drop when the WAL
+//! volume is nearly full.
 //!
-//! Asked by every member about its own server, primary or not: a failover must find them there.
+//! Every member evaluates this for its own server, so that the slots exist after a failover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::model::{ClusterState, Lsn, MemberName};
 
 use super::slot_copies;
 
-/// Its consumer has missed changes; what to do about it.
+/// The remedy for a logical slot whose consumer has missed changes.
 const BEGIN_ANEW: &str =
-    "its consumer has to begin anew: take it out of the settings and put it in again";
+    "its consumer must resynchronize: remove the slot from the settings and add it again";
 
-/// The members that this server keeps a slot for: every other one with a PostgreSQL, but for one that has
-/// been silent for longer than `member_slots_ttl` and that no commit may count on.
+/// The members that this server keeps a slot for: all other database members, except those
+/// unreachable for longer than `member_slots_ttl` that are neither synchronous nor in maintenance.
 pub fn members_with_slots<'a>(
     me: &MemberName,
     state: &'a ClusterState,
@@ -38,7 +38,7 @@ pub fn members_with_slots<'a>(
         .collect()
 }
 
-/// A live rule names it.
+/// Whether a live sync quorum lists the member.
 fn is_counted_on(state: &ClusterState, name: &MemberName) -> bool {
     state
         .live_rules
@@ -46,61 +46,61 @@ fn is_counted_on(state: &ClusterState, name: &MemberName) -> bool {
         .any(|rule| rule.set.contains_key(name))
 }
 
-/// What is looked at.
+/// The inputs of [`permanent_slots`].
 #[derive(Clone, Debug)]
 pub struct SlotsView<'a> {
-    /// Whose server it is.
+    /// This member.
     pub me: &'a MemberName,
-    /// The applied truth; may lag.
+    /// The locally applied cluster state, which may be stale.
     pub state: &'a ClusterState,
-    /// What this server is.
+    /// The role of this server.
     pub role: Role,
-    /// Its slots.
+    /// The slots that exist on this server.
     pub found: &'a [FoundSlot],
-    /// Those of the primary, as it last told; empty when that is this server, or not known.
+    /// The primary's slots as last reported; empty on the primary or if unknown.
     pub primary: &'a [SlotReport],
-    /// What is known from before.
+    /// The state remembered from earlier checks.
     pub known: &'a KnownSlots,
-    /// Why no logical slot can be made here that survives a failover, if so.
+    /// Why this server cannot create logical slots that survive a failover, if it cannot.
     pub cannot_decode: Option<String>,
-    /// PostgreSQL copies logical slots to standbys (from 17 on).
+    /// PostgreSQL synchronizes logical slots to standbys itself (version 17 and later).
     pub copies_itself: bool,
 }
 
-/// One change of one slot.
+/// A change to one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotStep {
-    /// Make it.
+    /// Create the slot.
     Create(String, PermanentSlot),
-    /// Its user has come so far elsewhere.
+    /// Advance a physical slot to the position of the primary's slot.
     Advance(String, Lsn),
-    /// The same with a logical one, which decodes meanwhile, in this database.
+    /// Advance a logical slot, which requires decoding in this database.
     Decode(String, String, Lsn),
-    /// Nobody wants it, or it can never be used again.
+    /// Drop a slot that is no longer configured or can never be used again.
     Drop(String),
 }
 
-/// What is to be done, told and remembered.
+/// The steps to execute, the status to report and the state to remember.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotPlan {
-    /// In order.
+    /// The steps, in execution order.
     pub steps: Vec<SlotStep>,
-    /// Every slot that is there or should be.
+    /// The status of every slot that exists or should exist.
     pub reports: Vec<SlotReport>,
-    /// For the next look.
+    /// The state for the next check.
     pub known: KnownSlots,
-    /// Logical slots that the next start of this server begins with, as the primary has them, in base64.
+    /// The primary's logical slot files, in base64, to install at this server's next start.
     pub begins_with: BTreeMap<String, String>,
-    /// Slots that are here and would let their consumers miss something: a promotion drops them first.
+    /// Slots whose consumers would miss changes. They are dropped before a promotion.
     pub unfinished: Vec<String>,
 }
 
-/// What becomes of the permanent slots of this server.
+/// Plans the changes to this server's permanent slots.
 pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
     let mut plan = SlotPlan::default();
     for (name, wanted) in &view.state.settings.slots {
-        let found = view.found.iter().find(|it| it.name == *name);
-        let mut known = learn(view, name, found.is_some_and(|it| it.is_same(wanted)));
+        let found = view.found.iter().find(|existing| existing.name == *name);
+        let mut known = learn(view, name, found.is_some_and(|existing| existing.is_same(wanted)));
         let is_ours = !view.copies_itself && *wanted != PermanentSlot::Physical;
         let (step, trouble) = match (view.role, &view.cannot_decode) {
             (Role::Primary, _) => on_primary(view, (name, wanted), found, known),
@@ -120,7 +120,7 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         });
     }
     let is_wanted = |name: &String| view.state.settings.slots.contains_key(name);
-    for found in view.found.iter().filter(|it| !is_wanted(&it.name)) {
+    for found in view.found.iter().filter(|existing| !is_wanted(&existing.name)) {
         let mut report = told(&found.name, Some(found));
         if let Some(known) = view.known.get(&found.name) {
             let is_over = is_over(view, known);
@@ -128,7 +128,7 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
             if is_over && !found.is_active && !is_copy {
                 plan.steps.push(SlotStep::Drop(found.name.clone()));
             } else if is_over && found.is_active {
-                let text = "is not in the settings any more, and goes when nobody uses it";
+                let text = "is no longer in the settings and will be dropped once it is inactive";
                 report.trouble = Some(text.to_owned());
             }
             plan.known.insert(found.name.clone(), *known);
@@ -145,18 +145,19 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
     plan
 }
 
-/// There are newer settings than those that wanted it; a state that lags has only not heard of it.
+/// Whether the settings are newer than those that defined the slot. A stale cluster state may
+/// simply not contain it yet.
 fn is_over(view: &SlotsView, known: &KnownSlot) -> bool {
     view.state.settings_revision() > known.revision
 }
 
-/// What is remembered of a slot that the settings want.
+/// Updates the remembered state of a configured slot.
 fn learn(view: &SlotsView, name: &str, is_here: bool) -> KnownSlot {
     let mut known = view.known.get(name).copied().unwrap_or_default();
     let revisions = view.state.settings_log.iter();
     let was_taken_out = revisions
-        .filter(|it| it.revision > known.revision)
-        .any(|it| !it.settings.slots.contains_key(name));
+        .filter(|logged| logged.revision > known.revision)
+        .any(|logged| !logged.settings.slots.contains_key(name));
     if was_taken_out {
         known.was_made = false;
     }
@@ -172,10 +173,10 @@ fn is_on_primary(view: &SlotsView, name: &str) -> bool {
     position(view, name).is_some()
 }
 
-/// From where the primary's slot keeps WAL.
+/// The `restart_lsn` of the primary's slot.
 fn position(view: &SlotsView, name: &str) -> Option<Lsn> {
-    let told = view.primary.iter().find(|it| it.name == name)?;
-    told.restart
+    let report = view.primary.iter().find(|slot| slot.name == name)?;
+    report.restart
 }
 
 type Judged = (Option<SlotStep>, Option<String>);
@@ -190,19 +191,20 @@ fn on_primary(
     let is_logical = matches!(wanted, PermanentSlot::Logical { .. });
     let trouble = match found {
         None if !is_logical => return (create(), None),
-        None if known.was_made => format!("is gone, and {BEGIN_ANEW}"),
+        None if known.was_made => format!("no longer exists, and {BEGIN_ANEW}"),
         None => match &view.cannot_decode {
             None => return (create(), None),
-            Some(why) => why.clone(),
+            Some(cause) => cause.clone(),
         },
         Some(found) if !found.is_same(wanted) => other(found),
         Some(found) if found.is_lost && is_logical => {
-            format!("lacks WAL that was removed, and {BEGIN_ANEW}")
+            format!("has been invalidated because required WAL was removed, and {BEGIN_ANEW}")
         }
         Some(found) if found.is_lost => return anew(found),
         Some(found) if is_logical && view.copies_itself && !found.has_failover => {
-            "was made without `failover`: a failover leaves it behind (PostgreSQL's ALTER SUBSCRIPTION … SET \
-             (failover = true) changes that, or drop it and clusterd makes it)"
+            "was created without the `failover` option and would be lost in a failover (run \
+             ALTER SUBSCRIPTION … SET (failover = true), or drop the slot so that clusterd \
+             recreates it)"
                 .to_owned()
         }
         Some(_) => return (None, None),
@@ -224,18 +226,19 @@ fn on_standby(
             Some(found) if !found.is_same(wanted) => (None, Some(other(found))),
             Some(found) if found.is_lost => anew(found),
             Some(found) => {
-                let ahead = position(view, name).filter(|it| Some(*it) > found.restart);
+                let ahead = position(view, name).filter(|restart_lsn| Some(*restart_lsn) > found.restart);
                 let idle = ahead.filter(|_| !found.is_active);
                 (idle.map(|to| SlotStep::Advance(name.clone(), to)), None)
             }
         };
     }
     let not_yet = || {
-        let why = match &view.cannot_decode {
-            Some(why) => why.clone(),
-            None => "is not copied yet: a promotion now would lose its consumer's place".to_owned(),
+        let cause = match &view.cannot_decode {
+            Some(cause) => cause.clone(),
+            None => "is not synchronized to this standby yet; a promotion now would lose the \
+             consumer's position".to_owned(),
         };
-        Some(why)
+        Some(cause)
     };
     match found {
         Some(found) if found.is_copy && !found.is_unfinished && !found.is_lost => (None, None),
@@ -246,21 +249,23 @@ fn on_standby(
 
 fn other(found: &FoundSlot) -> String {
     match &found.logical {
-        None => "is a physical slot here".to_owned(),
-        Some((database, plugin)) => format!("is a slot of {database} with {plugin} here"),
+        None => "exists here as a physical slot".to_owned(),
+        Some((database, plugin)) => format!("exists here as a logical slot for database {database} with plugin {plugin}"),
     }
 }
 
-/// A physical slot keeps nothing but WAL: whoever used it is told by the server what is missing.
+/// Drops an invalidated physical slot so that it is recreated. This is safe because its client gets
+/// an error for missing WAL.
 fn anew(found: &FoundSlot) -> Judged {
     let step = (!found.is_active).then(|| SlotStep::Drop(found.name.clone()));
     (
         step,
-        Some("has lost WAL that it should have kept".to_owned()),
+        Some("has been invalidated: required WAL was removed".to_owned()),
     )
 }
 
-/// From the time when this standby was the primary. PostgreSQL copies nothing over it.
+/// Whether the slot dates from when this standby was the primary. PostgreSQL does not synchronize
+/// over it.
 fn is_left_over(view: &SlotsView, found: &FoundSlot) -> bool {
     view.role == Role::Standby
         && found.has_failover
@@ -272,41 +277,42 @@ fn is_left_over(view: &SlotsView, found: &FoundSlot) -> bool {
 fn told(name: &str, found: Option<&FoundSlot>) -> SlotReport {
     SlotReport {
         name: name.to_owned(),
-        is_active: found.is_some_and(|it| it.is_active),
-        restart: found.and_then(|it| it.restart),
-        kept_bytes: found.map_or(0, |it| it.kept_bytes),
-        confirmed: found.and_then(|it| it.confirmed),
-        catalog_xmin: found.and_then(|it| it.catalog_xmin),
-        state: found.and_then(|it| it.state.clone()),
+        is_active: found.is_some_and(|slot| slot.is_active),
+        restart: found.and_then(|slot| slot.restart),
+        kept_bytes: found.map_or(0, |slot| slot.kept_bytes),
+        confirmed: found.and_then(|slot| slot.confirmed),
+        catalog_xmin: found.and_then(|slot| slot.catalog_xmin),
+        state: found.and_then(|slot| slot.state.clone()),
         ..SlotReport::default()
     }
 }
 
-/// The volume that WAL lies on. Unit: bytes.
+/// Space on the WAL volume, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalRoom {
-    /// Free for PostgreSQL.
+    /// Space available to PostgreSQL.
     pub free: u64,
-    /// All of it.
+    /// The size of the volume.
     pub total: u64,
 }
 
-/// More free space than this is never asked for. Unit: bytes. Judgement: what a busy server writes while a
-/// slot is dropped and a checkpoint removes its WAL.
+/// The upper limit, in bytes, of the free space to maintain: about what a busy server writes while
+/// a slot is dropped and a checkpoint removes its WAL.
 const MOST_RESERVED: u64 = 1 << 30;
 
-/// The slot that is given up next, while the volume is nearly full: a server without room stops, and takes
-/// every slot with it. Only what nobody uses: first slots of members that no commit counts on, which are
-/// cloned when they come back, then permanent physical ones, each time the one that keeps most. Never a
-/// logical one, whose consumer would not notice, and none of somebody else: `max_slot_wal_keep_size` is
-/// their limit.
+/// The next slot to drop while the WAL volume is nearly full, since a full volume stops the server.
+///
+/// Only inactive slots qualify: first those of asynchronous members, which are cloned when they
+/// return, then permanent physical slots. Within each class, the slot that retains the most WAL
+/// goes first. Logical slots are never dropped, because their consumers would not notice, and
+/// neither are unmanaged slots; `max_slot_wal_keep_size` limits those.
 pub fn given_up<'a>(
     state: &ClusterState,
     found: &'a [FoundSlot],
-    room: WalRoom,
+    space: WalRoom,
 ) -> Option<&'a FoundSlot> {
-    let reserve = (room.total / 20).min(MOST_RESERVED);
-    if room.free >= reserve {
+    let reserve = (space.total / 20).min(MOST_RESERVED);
+    if space.free >= reserve {
         return None;
     }
     let counted_on: Vec<String> = state
@@ -314,17 +320,17 @@ pub fn given_up<'a>(
         .filter(|(name, _)| is_counted_on(state, name))
         .map(|(name, _)| name.slot_name())
         .collect();
-    let turn = |it: &&FoundSlot| {
-        if it.name.starts_with(OF_MEMBERS) {
-            (!counted_on.contains(&it.name)).then_some(0)
+    let drop_order = |slot: &&FoundSlot| {
+        if slot.name.starts_with(OF_MEMBERS) {
+            (!counted_on.contains(&slot.name)).then_some(0)
         } else {
-            let is_permanent = state.settings.slots.contains_key(&it.name);
-            (is_permanent && it.logical.is_none()).then_some(1)
+            let is_permanent = state.settings.slots.contains_key(&slot.name);
+            (is_permanent && slot.logical.is_none()).then_some(1)
         }
     };
-    let idle = found.iter().filter(|it| !it.is_active);
-    idle.filter(|it| it.kept_bytes >= reserve / 2)
-        .filter_map(|it| Some((turn(&it)?, it)))
-        .min_by_key(|(turn, it)| (*turn, std::cmp::Reverse(it.kept_bytes)))
-        .map(|(_, it)| it)
+    let idle = found.iter().filter(|slot| !slot.is_active);
+    idle.filter(|slot| slot.kept_bytes >= reserve / 2)
+        .filter_map(|slot| Some((drop_order(&slot)?, slot)))
+        .min_by_key(|(drop_order, slot)| (*drop_order, std::cmp::Reverse(slot.kept_bytes)))
+        .map(|(_, slot)| slot)
 }

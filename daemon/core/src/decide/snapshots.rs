@@ -1,4 +1,5 @@
-//! Rule: a snapshot whose taker is gone does not stay under way for ever.
+//! Cluster snapshots: chooses the member that takes one, and fails it if that member becomes
+//! unreachable.
 
 use std::time::Duration;
 
@@ -9,13 +10,13 @@ use crate::model::{MemberName, PostgresStatus};
 use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 
-/// So long the taker may be silent. Judgement: longer than a restart of its daemon, which tells by itself
-/// what became of the snapshot.
+/// How long the member taking a snapshot may be unreachable. Longer than a daemon restart, after
+/// which the daemon reports the outcome itself.
 pub const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
-/// Gives a snapshot up whose taker has not been heard for long.
+/// Leader rule: fails a snapshot whose member has been unreachable for too long.
 pub fn taker_lost(view: &ClusterView) -> Verdict {
-    let mut open = view.state.snapshots.iter().filter(|(_, it)| it.is_open());
+    let mut open = view.state.snapshots.iter().filter(|(_, record)| record.is_open());
     let Some((id, snapshot)) = open.next() else {
         return Verdict::Pass;
     };
@@ -24,48 +25,49 @@ pub fn taker_lost(view: &ClusterView) -> Verdict {
     if silent < SILENCE_LIMIT {
         return Verdict::Pass;
     }
-    let void = Command::FailSnapshot {
+    let fail = Command::FailSnapshot {
         id: id.clone(),
         why: format!(
-            "{} was not heard for {} s while it took it",
+            "{} became unreachable for {} s while taking the snapshot",
             snapshot.taker,
             SILENCE_LIMIT.as_secs()
         ),
     };
-    propose(void, Reason::SnapshotVoid(snapshot.taker.clone()))
+    propose(fail, Reason::SnapshotVoid(snapshot.taker.clone()))
 }
 
-/// Who takes a snapshot: the member that is wanted, else a standby that streams, else the primary. A copy
-/// costs the server that makes it.
+/// Chooses the member that takes a snapshot: the requested one, or else a streaming standby to
+/// spare the primary the load, or else the primary.
 ///
 /// # Errors
-/// Nobody can; a sentence.
+///
+/// A message that explains why no member can take it.
 pub fn taker(view: &ClusterView, wanted: Option<&MemberName>) -> Result<MemberName, String> {
     if view.state.followable().is_none() {
-        return Err("there is no primary: what a snapshot would hold is not settled".to_owned());
+        return Err("cannot take a consistent snapshot while there is no primary".to_owned());
     }
     let rank = |name: &MemberName| copying_costs(view, name).filter(|_| !view.is_corrupt(name));
     if let Some(name) = wanted {
         if !view.state.members.contains_key(name) {
-            return Err(format!("{name} is no member"));
+            return Err(format!("{name} is not a cluster member"));
         }
         return match rank(name) {
             Some(_) => Ok(name.clone()),
             None if view.is_corrupt(name) => Err(format!("the data of {name} is corrupt")),
             None => Err(format!(
-                "{name} is neither the primary nor a standby that streams from it"
+                "{name} is neither the primary nor a streaming standby"
             )),
         };
     }
     let all = view.state.databases();
-    let can = all.filter_map(|(name, _)| Some((rank(name)?, name)));
-    let best = can.min();
+    let eligible = all.filter_map(|(name, _)| Some((rank(name)?, name)));
+    let best = eligible.min();
     best.map(|(_, name)| name.clone())
-        .ok_or_else(|| "no member's PostgreSQL can be copied now".to_owned())
+        .ok_or_else(|| "no member is available as a snapshot source".to_owned())
 }
 
-/// What it costs to copy this member's PostgreSQL: a standby that streams less than the primary. None: it cannot be
-/// copied now.
+/// The relative cost of copying this member's database: lower for a streaming standby than for the
+/// primary. `None` if it cannot be copied now.
 pub(super) fn copying_costs(view: &ClusterView, name: &MemberName) -> Option<u8> {
     let reign = view.state.followable()?;
     match &view.fresh(name)?.postgres {

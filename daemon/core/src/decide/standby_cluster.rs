@@ -1,4 +1,4 @@
-//! A standby cluster: who streams from the other cluster's primary, and what each member does meanwhile.
+//! Standby clusters: the leader's choice of a standby leader, and the members' steps to follow it.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use super::member::{Action, MemberVerdict, act, idle};
 use super::reason::Reason;
 use super::rejoin;
 
-/// A server that starts for longer is left for another one. Judgement: a restart takes less, and nobody writes here.
+/// A standby leader that takes longer than this to start is replaced. A normal restart is faster,
+/// and no writes are waiting.
 const START_LIMIT: Duration = Duration::from_secs(30);
 
-/// Rule: somebody streams from the other cluster's primary for all, and the ledger begins with what comes from there.
+/// Leader rule: chooses the standby leader and records the timeline at which the ledger starts.
 pub fn judge(view: &ClusterView) -> Verdict {
     match lead(view) {
         Verdict::Pass => settle(view),
@@ -34,7 +35,7 @@ fn lead(view: &ClusterView) -> Verdict {
     let Some(leader) = &state.standby_leader else {
         let last = state.reign.as_ref().map(|reign| &reign.holder);
         return match last.or(state.initializer.as_ref()) {
-            Some(first) => name(first.clone(), "nobody has more"),
+            Some(first) => name(first.clone(), "it has the most recent data"),
             None => Verdict::Pass,
         };
     };
@@ -44,7 +45,7 @@ fn lead(view: &ClusterView) -> Verdict {
     if state.pause.is_some() {
         return Verdict::Pass;
     }
-    let able = state.databases().filter_map(|(name, _)| {
+    let eligible = state.databases().filter_map(|(name, _)| {
         let is_other = name != leader && state.never_promoted(name).is_none();
         let PostgresStatus::Standby(standby) = &view.fresh(name).filter(|_| is_other)?.postgres
         else {
@@ -53,7 +54,7 @@ fn lead(view: &ClusterView) -> Verdict {
         let priority = state.tags_of(name).priority();
         Some((standby.end_of_wal(), priority, Reverse(name)))
     });
-    match able.max() {
+    match eligible.max() {
         Some((_, _, Reverse(next))) => name(next.clone(), &format!("{leader} {why}")),
         None => Verdict::Pass,
     }
@@ -67,7 +68,7 @@ fn name(member: MemberName, why: &str) -> Verdict {
     propose(command, Reason::StandbyLeader(member))
 }
 
-/// Why the others get nothing from it, or will not soon.
+/// Why the standby leader cannot supply WAL to the other members, now or soon.
 fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
     if view.state.maintenance.contains_key(leader) {
         return Some("is in maintenance".to_owned());
@@ -77,68 +78,71 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
         None => view.leading_for,
     };
     if silent > view.times.lease {
-        return Some("is not heard".to_owned());
+        return Some("is unreachable".to_owned());
     }
     let report = view.reports.get(leader).map(|seen| &seen.report)?;
     match &report.postgres {
-        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => Some("has no data".to_owned()),
-        PostgresStatus::Unresponsive { .. } => Some("does not answer".to_owned()),
+        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => Some("has no usable data directory".to_owned()),
+        PostgresStatus::Unresponsive { .. } => Some("is not responding".to_owned()),
         PostgresStatus::Starting { for_ms, .. } if Duration::from_millis(*for_ms) > START_LIMIT => {
-            Some("does not come up".to_owned())
+            Some("has not finished starting".to_owned())
         }
         _ => None,
     }
 }
 
-/// The other cluster may be on another timeline by now than the data came with: it counts as soon as it streams, and again
-/// when the following has ended and members say what they have. So does the first data of any cluster: the control file of a
-/// stopped server has the timeline of its last checkpoint, and its WAL may go on along a newer one.
+/// Updates the ledger's base timeline.
+///
+/// The remote cluster may have switched timelines since the initial clone, so the base follows the
+/// streamed timeline, and is checked against the seals when the standby cluster is promoted. The
+/// same applies to any bootstrap: the control file of a stopped server has the timeline of its last
+/// checkpoint, but its WAL may continue on a newer one.
 fn settle(view: &ClusterView) -> Verdict {
     let state = view.state;
-    let is_unknown = |it: &TimelineId| state.ledger.position(*it, Lsn::ZERO).is_none();
+    let is_unknown = |timeline: &TimelineId| state.ledger.position(*timeline, Lsn::ZERO).is_none();
     let timeline = match (&state.settings.standby_cluster, &state.standby_leader) {
         _ if state.granted().is_some() => None,
         (Some(_), Some(leader)) => streamed(view, leader),
         (None, Some(_)) => sealed(view, |_| true).filter(is_unknown),
-        // What others bring is measured by what is on this member.
+        // Only the bootstrap member defines the base; other members' data is compared with it.
         (None, None) if state.begins() => {
             sealed(view, |name| state.initializer.as_ref() == Some(name)).filter(is_unknown)
         }
         _ => None,
     };
-    let is_news = |it: &TimelineId| state.ledger.base != *it || !state.ledger.entries.is_empty();
-    match timeline.filter(is_news) {
+    let is_change = |timeline: &TimelineId| state.ledger.base != *timeline || !state.ledger.entries.is_empty();
+    match timeline.filter(is_change) {
         Some(timeline) => propose(Command::BeginOn { timeline }, Reason::BeginsOn(timeline)),
         None => Verdict::Pass,
     }
 }
 
-/// The timeline that comes from the other cluster's primary.
+/// The timeline that the standby leader receives from the remote primary.
 fn streamed(view: &ClusterView, leader: &MemberName) -> Option<TimelineId> {
     let PostgresStatus::Standby(standby) = &view.fresh(leader)?.postgres else {
         return None;
     };
     let follows = standby.follows.as_ref()?;
-    let receiver = standby.receiver.as_ref().filter(|it| it.is_streaming)?;
+    let receiver = standby.receiver.as_ref().filter(|receiver| receiver.is_streaming)?;
     (follows.member.as_str() == REMOTE).then_some(receiver.timeline)
 }
 
-/// The newest timeline that one of these members has sealed on.
+/// The latest timeline on which one of these members has sealed.
 fn sealed(view: &ClusterView, among: impl Fn(&MemberName) -> bool) -> Option<TimelineId> {
     let state = view.state;
-    let asked = state.databases().filter(|(name, _)| among(name));
-    let sealed = asked.filter_map(|(name, member)| {
+    let members = state.databases().filter(|(name, _)| among(name));
+    let sealed = members.filter_map(|(name, member)| {
         let report = view.fresh(name)?;
         let seal = report.seal.as_ref()?;
-        let is_its = seal.target == state.epoch().next()
+        let is_current = seal.target == state.epoch().next()
             && Some(seal.incarnation) == member.incarnation
             && report.incarnation == member.incarnation;
-        is_its.then_some(seal.timeline)
+        is_current.then_some(seal.timeline)
     });
     sealed.max()
 }
 
-/// The first copy is taken from the other cluster's primary.
+/// Bootstraps a standby cluster by cloning the remote primary.
 pub fn first_copy(view: &MemberView) -> Option<MemberVerdict> {
     view.state.settings.standby_cluster.as_ref()?;
     let from = RemotePrimary::name();
@@ -148,11 +152,11 @@ pub fn first_copy(view: &MemberView) -> Option<MemberVerdict> {
         request: None,
         in_place: None,
     };
-    Some(act(clone, Reason::Clone(from, "no data yet".to_owned())))
+    Some(act(clone, Reason::Clone(from, "no data directory".to_owned())))
 }
 
-/// What a member of a standby cluster does: what any standby does, with the standby leader in the place of the primary,
-/// and with the other cluster's primary in the place of that one's.
+/// The next action of a member of a standby cluster. It follows the standby leader as if that were
+/// the primary, and the standby leader follows the remote primary.
 pub fn follow(view: &MemberView) -> Option<MemberVerdict> {
     view.state.settings.standby_cluster.as_ref()?;
     let Some(leader) = &view.state.standby_leader else {
@@ -162,13 +166,13 @@ pub fn follow(view: &MemberView) -> Option<MemberVerdict> {
         true => RemotePrimary::name(),
         false => leader.clone(),
     };
-    // Whatever was promised here stands, and nobody else is granted meanwhile.
+    // The persisted `min_epoch` still applies, and no epoch is granted in a standby cluster.
     let epoch = view.state.epoch().max(view.durable.min_epoch);
     let reign = stand_in(epoch, holder, view.state.ledger.base);
     Some(rejoin::follow(view, &reign))
 }
 
-/// Nobody was granted it: a name to follow in the words of the rules there are.
+/// A synthetic epoch that was never granted, so that the normal rejoin logic can follow `holder`.
 fn stand_in(epoch: Epoch, holder: MemberName, timeline: TimelineId) -> Reign {
     Reign {
         epoch,

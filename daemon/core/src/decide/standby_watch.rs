@@ -1,8 +1,9 @@
-//! What a primary's daemon learns of its standbys from one look to the next: who is late, and who has
-//! proven that it streams. Fed with every look at the server; decides nothing.
+//! Tracks the standbys across polls of the primary: which are late, and which are verified to be
+//! streaming.
 //!
-//! A standby counts as streaming only once its replay has passed a position generated after it
-//! attached: `state = 'streaming'` is true for moments on a diverged one. Source: DESIGN section 8.
+//! A standby counts as streaming only once it has replayed an LSN generated after it connected,
+//! because a diverged standby briefly shows `state = 'streaming'` too (`docs/internals/design.md`,
+//! section 8).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,27 +15,26 @@ use crate::model::{Epoch, Lsn, Rule};
 
 use super::wanted_rule::{GRAY_AFTER, PROVEN_FOR};
 
-/// A standby that has not flushed for less than this is not worth a word: one look and one round
-/// trip apart, everybody is.
+/// Shorter flush delays are not reported: every standby trails by one poll and one round trip.
 const WORTH_A_WORD: Duration = Duration::from_millis(100);
 
-/// One name, connected or gone.
+/// The state of one application name, connected or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Track {
-    /// When its walsender started; another one is another connection.
+    /// The walsender's start time, which identifies the connection.
     started_unix_ms: u64,
     is_connected: bool,
-    /// What has to be flushed for it to be in time.
+    /// The LSN that the standby must flush to count as on time.
     target: Lsn,
     late_since: Option<Moment>,
-    /// A position generated after it attached.
+    /// An LSN generated after the standby connected.
     proof: Lsn,
     proven_since: Option<Moment>,
-    /// Was gray or gone, and has not streamed for long enough since.
+    /// The standby was stalled or disconnected and has not completed its probation since.
     has_failed: bool,
 }
 
-/// What was seen of every standby of one epoch, on one server process.
+/// The observed state of all standbys, for one epoch and one postmaster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StandbyWatch {
     epoch: Epoch,
@@ -44,7 +44,7 @@ pub struct StandbyWatch {
 }
 
 impl StandbyWatch {
-    /// Begins for the server of this look.
+    /// Starts tracking the standbys of this server.
     pub fn new(epoch: Epoch, primary: &Primary, now: Moment) -> StandbyWatch {
         StandbyWatch {
             epoch,
@@ -54,12 +54,12 @@ impl StandbyWatch {
         }
     }
 
-    /// Whether what it knows is of this epoch and this server process.
+    /// Whether the tracked state belongs to this epoch and postmaster.
     pub fn is_of(&self, epoch: Epoch, primary: &Primary) -> bool {
         self.epoch == epoch && self.started_unix_ms == primary.started_unix_ms
     }
 
-    /// Takes one look. The senders were read before the server's own flush position.
+    /// Records one poll. The walsenders must have been read before the server's own flush LSN.
     pub fn look(&mut self, primary: &Primary, now: Moment) {
         let mut connected = BTreeSet::new();
         for sender in &primary.senders {
@@ -93,7 +93,8 @@ impl StandbyWatch {
         };
         let track = self.tracks.entry(name.clone()).or_insert(fresh.clone());
         if !track.is_connected || track.started_unix_ms != sender.started_unix_ms {
-            // Late since it went, until it has what was there when it came back.
+            // It stays late from the disconnect until it has flushed the LSN current at the
+            // reconnect.
             *track = Track {
                 late_since: track.late_since,
                 has_failed: true,
@@ -109,10 +110,10 @@ impl StandbyWatch {
         if sender.replayed >= track.proof {
             track.proven_since.get_or_insert(now);
         }
-        let lasts = |since: Option<Moment>, long| since.is_some_and(|it| now.since(it) >= long);
+        let lasts = |since: Option<Moment>, long| since.is_some_and(|start| now.since(start) >= long);
         if lasts(track.late_since, GRAY_AFTER) {
             track.has_failed = true;
-            // What it streams from now on counts anew.
+            // Streaming must be verified again.
             track.proven_since = None;
             track.proof = Lsn(flushed.0 + 1);
         } else if lasts(track.proven_since, PROVEN_FOR) {
@@ -120,15 +121,15 @@ impl StandbyWatch {
         }
     }
 
-    /// What is told of everybody seen, and of those in `newest` that never were.
+    /// The status of every standby seen, and of those in `newest` that have never connected.
     pub fn standbys(&self, newest: Option<&Rule>, now: Moment) -> Vec<StandbySeen> {
         let milliseconds = |since: Moment| {
             let age = now.since(since);
             u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
         };
         let late = |track: &Track| {
-            let is_told = |since: &Moment| !track.is_connected || now.since(*since) >= WORTH_A_WORD;
-            track.late_since.filter(is_told).map(milliseconds)
+            let is_reported = |since: &Moment| !track.is_connected || now.since(*since) >= WORTH_A_WORD;
+            track.late_since.filter(is_reported).map(milliseconds)
         };
         let seen = self.tracks.iter().map(|(name, track)| StandbySeen {
             member: name.member.clone(),
@@ -140,9 +141,9 @@ impl StandbyWatch {
         });
         let of_rule = newest.iter().flat_map(|rule| &rule.set);
         let never = of_rule.filter(|(member, incarnation)| {
-            let is_it =
+            let is_same =
                 |name: &SyncName| name.member == **member && name.incarnation == **incarnation;
-            !self.tracks.keys().any(is_it)
+            !self.tracks.keys().any(is_same)
         });
         let never = never.map(|(member, incarnation)| StandbySeen {
             member: member.clone(),
@@ -200,9 +201,9 @@ mod tests {
         }
     }
 
-    fn watch(looks: &[(u64, Primary)]) -> StandbyWatch {
-        let mut watch = StandbyWatch::new(Epoch(3), &looks[0].1, at(0));
-        for (ms, primary) in looks {
+    fn watch(polls: &[(u64, Primary)]) -> StandbyWatch {
+        let mut watch = StandbyWatch::new(Epoch(3), &polls[0].1, at(0));
+        for (ms, primary) in polls {
             watch.look(primary, at(*ms));
         }
         watch
@@ -217,75 +218,75 @@ mod tests {
     #[test]
     fn streaming_is_proven_by_replay_beyond_what_was_there_when_it_attached() {
         let attached = primary(100, vec![sender(1, 100, 100)]);
-        let mut known = watch(&[(0, attached.clone()), (200, attached)]);
+        let mut tracker = watch(&[(0, attached.clone()), (200, attached)]);
         assert_eq!(
-            only(&known, 200).proven_for_ms,
+            only(&tracker, 200).proven_for_ms,
             None,
-            "it has shown nothing yet"
+            "streaming is not verified yet"
         );
-        known.look(&primary(150, vec![sender(1, 150, 150)]), at(400));
-        assert_eq!(only(&known, 700).proven_for_ms, Some(300));
+        tracker.look(&primary(150, vec![sender(1, 150, 150)]), at(400));
+        assert_eq!(only(&tracker, 700).proven_for_ms, Some(300));
     }
 
     #[test]
     fn another_connection_has_to_prove_itself_anew() {
-        let mut known = watch(&[
+        let mut tracker = watch(&[
             (0, primary(100, vec![sender(1, 100, 100)])),
             (200, primary(150, vec![sender(1, 150, 150)])),
         ]);
-        known.look(&primary(150, vec![sender(2, 150, 150)]), at(400));
-        assert_eq!(only(&known, 400).proven_for_ms, None);
+        tracker.look(&primary(150, vec![sender(2, 150, 150)]), at(400));
+        assert_eq!(only(&tracker, 400).proven_for_ms, None);
     }
 
     #[test]
     fn a_standby_that_is_gone_is_late_at_once_until_it_has_what_it_missed() {
-        let mut known = watch(&[
+        let mut tracker = watch(&[
             (0, primary(100, vec![sender(1, 100, 100)])),
             (200, primary(200, vec![])),
         ]);
-        let gone = only(&known, 500);
+        let gone = only(&tracker, 500);
         assert_eq!((gone.is_connected, gone.late_for_ms), (false, Some(300)));
-        known.look(&primary(300, vec![sender(2, 100, 100)]), at(600));
-        assert_eq!(only(&known, 700).late_for_ms, Some(500), "back, and behind");
-        known.look(&primary(400, vec![sender(2, 300, 300)]), at(800));
-        assert_eq!(only(&known, 900).late_for_ms, None);
+        tracker.look(&primary(300, vec![sender(2, 100, 100)]), at(600));
+        assert_eq!(only(&tracker, 700).late_for_ms, Some(500), "reconnected but still behind");
+        tracker.look(&primary(400, vec![sender(2, 300, 300)]), at(800));
+        assert_eq!(only(&tracker, 900).late_for_ms, None);
     }
 
     #[test]
     fn a_standby_that_flushes_nothing_is_late_and_one_that_keeps_up_behind_writers_is_not() {
         let frozen = |at_primary| primary(at_primary, vec![sender(1, 100, 100)]);
-        let known = watch(&[(0, frozen(100)), (200, frozen(200)), (400, frozen(300))]);
+        let tracker = watch(&[(0, frozen(100)), (200, frozen(200)), (400, frozen(300))]);
         assert_eq!(
-            only(&known, 450).late_for_ms,
+            only(&tracker, 450).late_for_ms,
             None,
-            "less than is worth a word"
+            "below the reporting threshold"
         );
-        assert_eq!(only(&known, 1600).late_for_ms, Some(1200));
+        assert_eq!(only(&tracker, 1600).late_for_ms, Some(1200));
         let behind = |at_primary| primary(at_primary, vec![sender(1, at_primary - 50, 60)]);
-        let known = watch(&[(0, behind(100)), (200, behind(200)), (400, behind(300))]);
-        assert_eq!(only(&known, 2000).late_for_ms, None);
+        let tracker = watch(&[(0, behind(100)), (200, behind(200)), (400, behind(300))]);
+        assert_eq!(only(&tracker, 2000).late_for_ms, None);
     }
 
     #[test]
     fn a_standby_that_was_gray_or_gone_is_trusted_again_after_long_streaming_only() {
-        let well = |at_primary: u64, started| {
+        let healthy = |at_primary: u64, started| {
             primary(at_primary, vec![sender(started, at_primary, at_primary)])
         };
-        let mut known = watch(&[(0, well(100, 1)), (200, well(150, 1))]);
-        assert!(!only(&known, 200).has_failed, "new and proven");
-        known.look(&well(200, 2), at(400));
-        assert!(only(&known, 400).has_failed, "it was gone");
-        known.look(&well(250, 2), at(600));
-        known.look(&well(300, 2), at(20_000));
-        assert!(only(&known, 20_000).has_failed);
-        known.look(&well(350, 2), at(30_700));
-        assert!(!only(&known, 30_700).has_failed);
+        let mut tracker = watch(&[(0, healthy(100, 1)), (200, healthy(150, 1))]);
+        assert!(!only(&tracker, 200).has_failed, "new and verified");
+        tracker.look(&healthy(200, 2), at(400));
+        assert!(only(&tracker, 400).has_failed, "it reconnected");
+        tracker.look(&healthy(250, 2), at(600));
+        tracker.look(&healthy(300, 2), at(20_000));
+        assert!(only(&tracker, 20_000).has_failed);
+        tracker.look(&healthy(350, 2), at(30_700));
+        assert!(!only(&tracker, 30_700).has_failed);
         let frozen = |at_primary| primary(at_primary, vec![sender(2, 350, 350)]);
         for ms in [31_000, 31_200, 32_300] {
-            known.look(&frozen(300 + ms), at(ms));
+            tracker.look(&frozen(300 + ms), at(ms));
         }
-        let gray = only(&known, 32_300);
-        assert!(gray.has_failed && gray.proven_for_ms.is_none());
+        let stalled = only(&tracker, 32_300);
+        assert!(stalled.has_failed && stalled.proven_for_ms.is_none());
     }
 
     #[test]
@@ -294,22 +295,22 @@ mod tests {
         other.application_name = "b~000000ab~2".to_owned();
         let mut foreign = sender(1, 100, 100);
         foreign.application_name = "walreceiver".to_owned();
-        let known = watch(&[(0, primary(100, vec![other, foreign]))]);
-        assert!(known.standbys(None, at(10)).is_empty());
+        let tracker = watch(&[(0, primary(100, vec![other, foreign]))]);
+        assert!(tracker.standbys(None, at(10)).is_empty());
     }
 
     #[test]
     fn a_member_of_the_rule_that_was_never_seen_is_late_since_the_server_came() {
-        let known = watch(&[(0, primary(100, vec![]))]);
+        let tracker = watch(&[(0, primary(100, vec![]))]);
         let rule = Rule {
             id: RuleId(1),
             epoch: Epoch(3),
             k: 1,
             set: BTreeMap::from([("b".parse().expect("name"), Incarnation(0xab))]),
         };
-        let told = known.standbys(Some(&rule), at(250));
-        assert_eq!(told.len(), 1);
-        assert_eq!(told[0].late_for_ms, Some(250));
-        assert!(!told[0].is_connected);
+        let reported = tracker.standbys(Some(&rule), at(250));
+        assert_eq!(reported.len(), 1);
+        assert_eq!(reported[0].late_for_ms, Some(250));
+        assert!(!reported[0].is_connected);
     }
 }

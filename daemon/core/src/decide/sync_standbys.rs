@@ -1,7 +1,14 @@
-//! Rule: which standbys commits wait for. Every change is the same five steps: Propose, set and
-//! proven in force on the primary, X read, k' of S' have flushed X, Activate.
+//! Leader rule: changes the synchronous quorum.
 //!
-//! Only Propose, Activate and Withdraw are taken here; the steps between are the primary's.
+//! Every change takes five steps:
+//!
+//! 1. The leader commits `Propose`.
+//! 2. The primary sets the value and verifies that it is in effect.
+//! 3. The primary reads its flush LSN.
+//! 4. `k` standbys of the new quorum flush that LSN.
+//! 5. The leader commits `Activate`.
+//!
+//! This module decides `Propose`, `Activate` and `Withdraw`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,31 +26,31 @@ use super::reason::Reason;
 use super::rejoin::REJOIN_CHECK;
 use super::wanted_rule::{Change, GRAY_AFTER, Heard, STOOD_STILL, StandbyFacts, Wanted, wanted};
 
-/// After a Grant standbys have so long to attach before "nobody is left" is believed.
+/// How long standbys get to connect after a grant before the sync quorum is reduced.
 const ATTACH_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Why an epoch is revoked whose primary alone cannot hear its standbys.
+/// The recorded cause for revoking an epoch whose primary lost replication to reachable standbys.
 pub const REPLICATION_LOST: &str = "replication-lost";
 
-/// A standby whose reports fail to come for so long cannot be reached: well above their interval,
-/// and no longer than a gray standby may stay in the rule. Unit: renewal intervals, and at least.
+/// A standby without a report for this long is unreachable, as (renewal intervals, minimum). It is
+/// well above the report interval and no longer than a stalled standby may stay synchronous.
 const HEARD_WITHIN: (u32, Duration) = (2, Duration::from_secs(1));
 
 /// For how many leases a synchronous standby's daemon may be unreachable: longer than its restart.
 const DAEMON_ABSENCE_LEASES: u32 = 2;
 
-/// What the leader knows of the primary's commits.
+/// The leader's view of synchronous replication on the primary.
 struct Seen<'a> {
     reign: &'a Reign,
     primary: &'a Primary,
     sync: &'a SyncReport,
-    /// The newest rule of the epoch.
+    /// The latest sync quorum of the epoch.
     newest: &'a Rule,
-    /// It is a proposal: older rules of the epoch are live.
+    /// `newest` is only proposed: older sync quorums of the epoch are still live.
     is_open: bool,
 }
 
-/// One step of whatever change is under way, or the next one.
+/// Advances the sync quorum change in progress, or proposes the next one.
 pub fn sync_standbys(view: &ClusterView) -> Verdict {
     let Some(seen) = look(view) else {
         return Verdict::Pass;
@@ -64,17 +71,17 @@ pub fn sync_standbys(view: &ClusterView) -> Verdict {
     let facts = facts_of(view, Some(seen.sync));
     match wanted(&view.state.settings, seen.newest, &facts) {
         Wanted::Same => Verdict::Pass,
-        // Told, and no reason to hold up the rules behind this one.
+        // Another rule reports this, and it must not delay later rules.
         Wanted::TooFew { .. } => Verdict::Pass,
-        // A pause keeps the primary where it is. Who confirms its commits goes on being kept right: a
-        // standby lost meanwhile must not stop writes.
+        // A pause prevents failover. The sync quorum is still maintained, so that losing a standby
+        // does not block commits.
         Wanted::PrimaryAlone { .. } if view.state.pause.is_some() => Verdict::Pass,
         Wanted::PrimaryAlone { lasted } => primary_alone(view, &seen, lasted),
         Wanted::Other(change) => change_rule(view, &seen, &facts, change),
     }
 }
 
-/// What the primary tells of its commits: of this epoch and this server process, or of none.
+/// The primary's sync report, if it belongs to the current epoch and postmaster.
 pub(super) fn sync_report<'a>(view: &'a ClusterView) -> Option<&'a SyncReport> {
     let reign = view.state.followable()?;
     let report = view.fresh(&reign.holder)?;
@@ -109,7 +116,7 @@ fn look<'a>(view: &'a ClusterView) -> Option<Seen<'a>> {
     })
 }
 
-/// The proven rule, when its quorum has X.
+/// Activates the verified sync quorum once enough of its standbys have flushed the reported LSN.
 fn activate(view: &ClusterView, seen: &Seen) -> Verdict {
     let Some(proven) = seen.sync.proven else {
         return Verdict::Pass;
@@ -122,7 +129,8 @@ fn activate(view: &ClusterView, seen: &Seen) -> Verdict {
         return Verdict::Pass;
     };
     let is_done = seen.reign.is_activated && live.first().map(|first| first.id) == Some(rule.id);
-    // A server given something newer since evaluates that too: X is not the newest rule's.
+    // If the server has since been given a newer sync quorum, that one is in effect too and the
+    // reported LSN does not cover it.
     if is_done || seen.sync.given > rule.id && !is_unusable(seen, rule.id) {
         return Verdict::Pass;
     }
@@ -147,12 +155,12 @@ fn activate(view: &ClusterView, seen: &Seen) -> Verdict {
     )
 }
 
-/// `given` stands above the rule only because a proposal behind it was made unusable.
+/// Whether `given` is above `rule` only because a later proposal was abandoned.
 fn is_unusable(seen: &Seen, rule: RuleId) -> bool {
     seen.sync.unusable == Some(seen.sync.given) && rule < seen.sync.given
 }
 
-/// What is known of every member that is not the primary, with what the primary tells of it.
+/// Collects the facts about every standby, from its own report and the primary's.
 pub(super) fn facts_of(
     view: &ClusterView,
     sync: Option<&SyncReport>,
@@ -160,11 +168,11 @@ pub(super) fn facts_of(
     let zones = &view.state.settings.zones;
     let holder = view.state.granted().map(|reign| &reign.holder);
     let primary_zone = holder.and_then(|holder| zones.get(holder));
-    let (renewals, least) = HEARD_WITHIN;
-    let within = (view.times.renew * renewals).max(least);
-    let heard = |name| match view.reports.get(name) {
+    let (renewals, minimum) = HEARD_WITHIN;
+    let within = (view.times.renew * renewals).max(minimum);
+    let reachability = |name| match view.reports.get(name) {
         Some(seen) if seen.age <= within => Heard::Yes,
-        // A leader of a moment ago has not heard everybody yet.
+        // A newly elected leader does not have every member's report yet.
         _ if view.leading_for < within => Heard::NotYet,
         _ => Heard::No,
     };
@@ -176,9 +184,9 @@ pub(super) fn facts_of(
             let found = sync
                 .into_iter()
                 .flat_map(|sync| &sync.standbys)
-                .find(|it| it.member == *name && Some(it.incarnation) == member.incarnation);
+                .find(|standby| standby.member == *name && Some(standby.incarnation) == member.incarnation);
             let late_for = found
-                .and_then(|it| it.late_for_ms)
+                .and_then(|standby| standby.late_for_ms)
                 .map(Duration::from_millis);
             let is_leaving = is_leaving(view, name, report);
             let facts = StandbyFacts {
@@ -190,15 +198,15 @@ pub(super) fn facts_of(
                 is_leaving,
                 in_maintenance: view.state.maintenance.contains_key(name),
                 is_in_zone_of_primary: primary_zone.is_some() && zones.get(name) == primary_zone,
-                heard: heard(name),
+                heard: reachability(name),
                 cannot_seal: silent_for(view, name) > view.times.lease * DAEMON_ABSENCE_LEASES,
                 cannot_confirm: report.and_then(|report| cannot_confirm(report, late_for)),
-                is_connected: found.is_some_and(|it| it.is_connected),
+                is_connected: found.is_some_and(|standby| standby.is_connected),
                 proven_for: found
-                    .and_then(|it| it.proven_for_ms)
+                    .and_then(|standby| standby.proven_for_ms)
                     .map(Duration::from_millis),
                 tries_for: report.and_then(|report| tries_for(view, report)),
-                has_failed: found.is_some_and(|it| it.has_failed),
+                has_failed: found.is_some_and(|standby| standby.has_failed),
                 late_for,
             };
             (name.clone(), facts)
@@ -211,46 +219,46 @@ fn silent_for(view: &ClusterView, name: &MemberName) -> Duration {
     seen.map_or(view.leading_for, |seen| seen.age.min(view.leading_for))
 }
 
-/// It leaves the rule before its server is stopped, so that no commit waits for it then.
+/// A standby leaves the sync quorum before a planned stop, so that no commit waits for it.
 fn is_leaving(view: &ClusterView, name: &MemberName, report: Option<&MemberReport>) -> bool {
     let next = view.state.next_request_of(name);
-    next.is_some_and(|it| matches!(it.kind, RequestKind::Restart { .. }))
+    next.is_some_and(|request| matches!(request.kind, RequestKind::Restart { .. }))
         || report.is_some_and(|report| report.health.is_leaving)
 }
 
-/// How long a standby has been pointed at the primary of this epoch without streaming; nothing, as long
-/// as it is pointed elsewhere.
+/// How long a standby has been configured for this epoch's primary without streaming. Zero while it
+/// is configured for another epoch; `None` if it is streaming.
 fn tries_for(view: &ClusterView, report: &MemberReport) -> Option<Duration> {
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
     };
-    let is_streaming = standby.receiver.as_ref().is_some_and(|it| it.is_streaming);
+    let is_streaming = standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming);
     if is_streaming {
         return None;
     }
     let epoch = view.state.epoch();
-    let is_pointed = standby.follows.as_ref().is_some_and(|it| it.epoch == epoch);
+    let is_pointed = standby.follows.as_ref().is_some_and(|upstream| upstream.epoch == epoch);
     if !is_pointed {
         return Some(Duration::ZERO);
     }
     standby.unattached_for_ms.map(Duration::from_millis)
 }
 
-/// What a standby's own daemon says against it, that has not confirmed for this long.
+/// Why a standby cannot acknowledge commits, according to its own report.
 fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<String> {
     if report.health.fails(REJOIN_CHECK) {
         return Some("it cannot rejoin without an operator".to_owned());
     }
     match &report.postgres {
         PostgresStatus::Standby(standby) if standby.has_frozen_receiver => {
-            return Some("its WAL receiver stands still".to_owned());
+            return Some("its WAL receiver is hung".to_owned());
         }
-        // One that receives confirms, whatever it replays. Without a receiver it starts none before it
-        // has replayed all it has.
+        // A running WAL receiver acknowledges regardless of replay, but a new one starts only after
+        // all local WAL is replayed.
         PostgresStatus::Standby(standby)
             if standby.replay_is_held && standby.receiver.is_none() =>
         {
-            return Some("its replay is held back, and it asks for WAL only afterwards".to_owned());
+            return Some("its replay is blocked, which keeps the WAL receiver from starting".to_owned());
         }
         PostgresStatus::Standby(_) | PostgresStatus::Unknown { .. } => {}
         PostgresStatus::Empty
@@ -260,29 +268,30 @@ fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<S
         | PostgresStatus::Primary(_)
         | PostgresStatus::Unresponsive { .. }
         | PostgresStatus::Stopping => {
-            return Some(format!("its PostgreSQL is {}", report.postgres.word()));
+            return Some(format!("its PostgreSQL state is \"{}\"", report.postgres.word()));
         }
     }
     let probes = [
         ("data", report.health.data_volume),
         ("WAL", report.health.wal_volume),
     ];
-    probes.into_iter().find_map(|(what, probe)| {
+    probes.into_iter().find_map(|(volume, probe)| {
         probe
             .filter(|probe| probe.is_stuck || probe.has_failed || has_stood_still(probe, late_for))
-            .map(|_| format!("its {what} volume does not take writes"))
+            .map(|_| format!("its {volume} volume does not accept writes"))
     })
 }
 
-/// No write on it has ended since the standby became late, although several should have: before it is
-/// known to be stuck, and before the primary is blamed.
+/// Whether no write probe has completed since the standby became late, although several were due.
+/// This detects a hung volume before the probe is marked stuck and before the primary's network is
+/// blamed.
 fn has_stood_still(probe: &Probe, late_for: Option<Duration>) -> bool {
     let idle = Duration::from_millis(probe.last_ok_age_ms);
     late_for.is_some_and(|late| late >= GRAY_AFTER && idle >= late && idle >= STOOD_STILL)
 }
 
-/// A renewal of this epoch that this leader confirmed less than R ago. The base of the wait moves
-/// with every confirmation; at its election, its start or a Grant it is not one.
+/// Whether this leader confirmed a lease renewal within the last renewal interval. `base_age` is
+/// also reset by an election, a daemon start or a grant, none of which counts.
 fn has_fresh_renewal(view: &ClusterView) -> bool {
     view.base_age < view.times.renew
         && view.base_age < view.leading_for
@@ -295,12 +304,13 @@ fn change_rule(
     facts: &BTreeMap<MemberName, StandbyFacts>,
     change: Change,
 ) -> Verdict {
-    let gives_up = !change.leaving.is_empty() || change.k < seen.newest.k;
-    if gives_up && !has_fresh_renewal(view) {
+    let weakens = !change.leaving.is_empty() || change.k < seen.newest.k;
+    if weakens && !has_fresh_renewal(view) {
         return Verdict::Pass;
     }
-    // One change after the other, except that a proposal nobody can confirm is no reason to wait.
-    if seen.is_open && !gives_up {
+    // One change at a time, except that a removal may supersede a proposal that cannot be
+    // activated.
+    if seen.is_open && !weakens {
         return Verdict::Pass;
     }
     if change.k < seen.newest.k
@@ -317,32 +327,34 @@ fn change_rule(
     propose(Command::Propose { rule }, reason(seen.newest, change))
 }
 
-/// A young reign that is not open: standbys that may confirm have not had the time to. One that has come
-/// is none of them: too few are left for the old k. Those that are heard and still do not come, to a primary that waits for them, are a reason to try another one;
-/// after several such tries to open without them, for then it is not this primary's network.
+/// Delays reducing `k` before activation, while eligible standbys may still be connecting.
+///
+/// If reachable standbys still do not connect, the primary's network is suspect and another primary
+/// is tried. After several such failovers the fault must lie elsewhere, and the epoch is activated
+/// without them.
 fn while_standbys_attach(
     view: &ClusterView,
     seen: &Seen,
     facts: &BTreeMap<MemberName, StandbyFacts>,
 ) -> Option<Verdict> {
-    // After a restore nobody else has this data yet, and nobody is copied before clients are in.
+    // After a restore no other member has the data, and none is cloned before activation.
     let is_restored = view.state.awaited_copy().is_some();
     if view.state.settings.wanted_k() == 0 || seen.reign.is_activated || is_restored {
         return None;
     }
-    let may_come =
-        |it: &&StandbyFacts| it.priority > 0 && it.cannot_confirm.is_none() && !it.confirms();
-    let mut able = facts.values().filter(may_come);
+    let may_connect =
+        |standby: &&StandbyFacts| standby.priority > 0 && standby.cannot_confirm.is_none() && !standby.confirms();
+    let mut expected = facts.values().filter(may_connect);
     let age = view.grant_age?;
     if age < ATTACH_PATIENCE {
-        return able
-            .any(|it| it.heard != Heard::No)
+        return expected
+            .any(|standby| standby.heard != Heard::No)
             .then_some(Verdict::Pass);
     }
-    if !able.any(|it| it.heard == Heard::Yes) || view.recent_grants.len() >= FLAPPING {
+    if !expected.any(|standby| standby.heard == Heard::Yes) || view.recent_grants.len() >= FLAPPING {
         return None;
     }
-    // A pause keeps the primary where it is.
+    // A pause prevents failover.
     Some(
         if age < view.times.lease * 2 || view.state.pause.is_some() {
             Verdict::Pass
@@ -363,9 +375,9 @@ fn reason(newest: &Rule, change: Change) -> Reason {
     }
 }
 
-/// The primary's network is at fault: after D/2 another one takes over, all of them sealed. One that
-/// is not open yet gets longer: its standbys have to find it first, and nobody is served meanwhile by
-/// changing it too soon.
+/// Fails over after half a lease if the primary's network is at fault. A primary that is not
+/// activated gets longer, because its standbys have yet to connect and an early failover would only
+/// prolong the outage.
 fn primary_alone(view: &ClusterView, seen: &Seen, lasted: Duration) -> Verdict {
     let limit = if seen.reign.is_activated {
         view.times.lease / 2

@@ -1,4 +1,4 @@
-//! Rules: what members announce, the settling of a changed lease, the first data directory.
+//! Leader rules for housekeeping: member details, lease duration changes and bootstrap.
 
 use std::cmp::Reverse;
 
@@ -9,7 +9,7 @@ use crate::model::{MemberKind, MemberReport, PostgresStatus, TimelineId};
 use super::cluster::{Verdict, propose};
 use super::reason::Reason;
 
-/// A report that differs from what Raft knows is recorded.
+/// Records addresses, tags and incarnations that differ from the cluster state.
 pub fn describe(view: &ClusterView) -> Verdict {
     for (name, member) in &view.state.members {
         let Some(report) = view.fresh(name) else {
@@ -18,7 +18,7 @@ pub fn describe(view: &ClusterView) -> Verdict {
         if report.node != member.node {
             continue;
         }
-        // While long work runs the directory is neither the old nor the new one.
+        // During a clone or rewind the data directory is neither the old nor the new incarnation.
         let incarnation = if report.busy.is_some() {
             member.incarnation
         } else {
@@ -42,7 +42,7 @@ pub fn describe(view: &ClusterView) -> Verdict {
     Verdict::Pass
 }
 
-/// D_prev is cleared once W of it has passed.
+/// Forgets the previous lease duration once every lease of that length has expired.
 pub fn settle_lease(view: &ClusterView) -> Verdict {
     if view.state.previous_lease.is_some() && view.previous_lease_settled {
         return propose(Command::SettleLease, Reason::LeaseSettled);
@@ -50,7 +50,7 @@ pub fn settle_lease(view: &ClusterView) -> Verdict {
     Verdict::Pass
 }
 
-/// Until the cluster has data: who makes or brings it.
+/// Chooses the member that bootstraps the cluster, and records the result.
 pub fn initialize(view: &ClusterView) -> Verdict {
     if view.state.identity.is_none() || view.state.system_identifier.is_some() {
         return Verdict::Pass;
@@ -78,27 +78,28 @@ pub fn initialize(view: &ClusterView) -> Verdict {
 }
 
 fn choose_initializer(view: &ClusterView) -> Verdict {
-    let heard: Vec<&MemberReport> = view
+    let reports: Vec<&MemberReport> = view
         .state
         .members
         .iter()
         .filter(|(_, member)| member.kind == MemberKind::Database)
         .filter_map(|(name, _)| view.fresh(name))
         .collect();
-    let bring: Vec<_> = heard
+    let with_data: Vec<_> = reports
         .iter()
         .filter(|report| report.system_identifier.is_some())
         .map(|report| report.member.clone())
         .collect();
-    if bring.len() > 1 {
-        return Verdict::Wait(Reason::SeveralBringData(bring));
+    if with_data.len() > 1 {
+        return Verdict::Wait(Reason::SeveralBringData(with_data));
     }
-    // Nobody brings data only when everybody was heard: data may lie on a silent member.
-    let everybody = heard.len() == view.state.databases().count();
-    let chosen = bring.into_iter().next().or_else(|| {
-        heard
+    // Run initdb only when all database members are reachable, because an unreachable one may have
+    // data.
+    let all_reachable = reports.len() == view.state.databases().count();
+    let chosen = with_data.into_iter().next().or_else(|| {
+        reports
             .iter()
-            .filter(|_| everybody)
+            .filter(|_| all_reachable)
             .filter(|report| report.postgres == PostgresStatus::Empty)
             .min_by_key(|report| (Reverse(report.tags.priority()), &report.member))
             .map(|report| report.member.clone())

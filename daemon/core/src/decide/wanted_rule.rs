@@ -1,8 +1,7 @@
-//! Who should confirm commits now: a pure question over settings, tags, zones and what was seen of
-//! each standby. How the rule gets there is in `sync_standbys`.
+//! Selects the synchronous standbys from the settings, tags, zones and observed standby state.
 //!
-//! Hysteresis is data here: how long a standby has been late, how long it has been proven. Nothing
-//! is dropped because the primary alone cannot hear it [hazards G2].
+//! The function is pure: hysteresis comes from input durations, such as how long a standby has been
+//! late. The last standby is never removed merely because the primary cannot reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,65 +9,65 @@ use std::time::Duration;
 use crate::model::settings::Mode;
 use crate::model::{Incarnation, MemberName, Rule, Settings};
 
-/// A standby that has not confirmed for this long is gray. With one look of the leader and five
-/// steps it has left the rule within 2 s in `lan`. Source: issue "Durability", gray standbys.
+/// A standby that has not acknowledged WAL for this long is stalled. With the `lan` preset it
+/// leaves the sync quorum within 2 s.
 pub const GRAY_AFTER: Duration = Duration::from_secs(1);
 
-/// A volume without a write that ended for this long stands still: they are made every second and take
-/// milliseconds. Less than the half of a lease after which the primary's own network is blamed (1.5 s in
-/// `lan`). Judgement.
+/// A volume counts as hung if no write probe has completed for this long; probes run every second
+/// and take milliseconds. This is less than the half lease after which the primary's network is
+/// blamed (1.5 s with `lan`).
 pub const STOOD_STILL: Duration = Duration::from_millis(1300);
 
-/// A standby that was gray or gone has to stream for so long before it joins a rule that is full.
+/// How long a standby that was stalled or disconnected must stream before it joins a sync quorum
+/// that already has enough standbys.
 pub const PROVEN_FOR: Duration = Duration::from_secs(30);
 
 /// Whether the leader can reach a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Heard {
-    /// Its report has come lately.
+    /// The leader has a recent report.
     Yes,
-    /// It has not, for long.
+    /// The leader has no recent report.
     No,
-    /// It has not, and this leader leads for too short to say.
+    /// There is no report, but the leader was elected too recently to tell.
     #[default]
     NotYet,
 }
 
-/// What is known of one standby.
+/// The inputs for selecting one standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StandbyFacts {
-    /// The life of its data directory, as Raft knows it.
+    /// Its incarnation, as recorded in the cluster state.
     pub incarnation: Option<Incarnation>,
-    /// Its tag; 0 = never.
+    /// Its synchronous priority; 0 means never synchronous.
     pub priority: u32,
     /// It is in maintenance, which is why the priority is 0.
     pub in_maintenance: bool,
     /// Its server is about to be stopped or restarted, which is why the priority is 0.
     pub is_leaving: bool,
-    /// It lies in the primary's zone (never, without zones).
+    /// It is in the primary's zone. Always false if no zones are configured.
     pub is_in_zone_of_primary: bool,
-    /// The leader has its fresh report.
+    /// Whether the leader can reach it.
     pub heard: Heard,
     /// Its daemon has been unreachable for long. A failover would wait for its seal in vain, so it
     /// stays synchronous only while no other standby can replace it.
     pub cannot_seal: bool,
-    /// Its own daemon says that its PostgreSQL cannot confirm, and why.
+    /// Why it cannot acknowledge commits, according to its own daemon.
     pub cannot_confirm: Option<String>,
-    /// It has a walsender under its name.
+    /// The primary has a walsender with its application name.
     pub is_connected: bool,
-    /// Streams, proven, without a break.
+    /// How long it has been verified to stream without interruption.
     pub proven_for: Option<Duration>,
-    /// Has not confirmed, as the primary sees it.
+    /// How long it has not acknowledged WAL, as seen by the primary.
     pub late_for: Option<Duration>,
-    /// How long the standby itself has tried to stream from this primary in vain, as it says; none = it
-    /// does not say so.
+    /// How long it has been trying to connect to this primary, by its own report.
     pub tries_for: Option<Duration>,
-    /// It has been gray or gone in this reign, and not streamed for long enough since.
+    /// It was stalled or disconnected in this epoch and has not completed its probation since.
     pub has_failed: bool,
 }
 
 impl StandbyFacts {
-    /// Why it is never in a rule, when its priority is 0.
+    /// Why its priority is 0.
     pub fn kept_out(&self) -> &'static str {
         match (self.in_maintenance, self.is_leaving) {
             (true, _) => "is in maintenance",
@@ -82,56 +81,56 @@ impl StandbyFacts {
         if self.cannot_seal { 0 } else { self.priority }
     }
 
-    /// It is there, and in time.
+    /// Whether it is connected and acknowledges WAL in time.
     pub fn confirms(&self) -> bool {
         self.is_connected && self.late_for.is_none_or(|late| late < GRAY_AFTER)
     }
 }
 
-/// The answer.
+/// The result of the selection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// The rule is as it should be.
+    /// The sync quorum needs no change.
     Same,
-    /// `strict`: too few confirm, and nothing may be given up.
+    /// In `strict` mode, too few standbys acknowledge and `k` cannot be reduced.
     TooFew {
-        /// Who confirm now.
+        /// How many standbys acknowledge now.
         confirm: usize,
     },
-    /// Nobody of the set confirms to the primary, and the leader hears them well: the primary's own
+    /// No synchronous standby acknowledges, although the leader can reach them: the primary's
     /// network is at fault.
     PrimaryAlone {
-        /// For how long.
+        /// How long this has been the case.
         lasted: Duration,
     },
-    /// Another rule.
+    /// The sync quorum should change.
     Other(Change),
 }
 
-/// What the next rule should be, and how it differs.
+/// The next sync quorum and how it differs from the current one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// Confirmations.
+    /// The number of acknowledgements per commit.
     pub k: u32,
-    /// Who may confirm.
+    /// The standbys that may acknowledge.
     pub set: BTreeMap<MemberName, Incarnation>,
-    /// Who is new.
+    /// The standbys added.
     pub joining: Vec<MemberName>,
-    /// Who goes, and why.
+    /// The standbys removed, each with the cause.
     pub leaving: Vec<(MemberName, String)>,
 }
 
-/// How the standbys of the present rule are judged.
+/// The classification of the current synchronous standbys.
 #[derive(Default)]
 struct Judged {
     confirm: BTreeSet<MemberName>,
-    /// Late, and nothing says that it is their fault.
+    /// Late or ineligible standbys that cannot be removed yet.
     kept: BTreeSet<MemberName>,
     leaving: BTreeMap<MemberName, String>,
     alone_for: Option<Duration>,
 }
 
-/// The rule that should follow `current`, the newest rule of the epoch.
+/// Selects the sync quorum to follow `current`, the latest one of the epoch.
 pub fn wanted(
     settings: &Settings,
     current: &Rule,
@@ -140,7 +139,7 @@ pub fn wanted(
     let k = settings.wanted_k();
     if k == 0 {
         let leaving = current.set.keys();
-        let leaving = leaving.map(|name| (name.clone(), "mode async".to_owned()));
+        let leaving = leaving.map(|name| (name.clone(), "the mode is async".to_owned()));
         return other(
             current,
             Change {
@@ -149,23 +148,23 @@ pub fn wanted(
             },
         );
     }
-    let judged = judge(current, facts);
-    let mut pool: BTreeSet<MemberName> = judged.confirm.union(&judged.kept).cloned().collect();
-    // One on its way out is kept only until somebody takes its place.
-    let stays = |name: &&MemberName| facts.get(*name).is_some_and(|it| it.rank() > 0);
+    let classified = judge(current, facts);
+    let mut pool: BTreeSet<MemberName> = classified.confirm.union(&classified.kept).cloned().collect();
+    // A standby that is on its way out stays only until another one replaces it.
+    let stays = |name: &&MemberName| facts.get(*name).is_some_and(|standby| standby.rank() > 0);
     let is_short = (pool.iter().filter(stays).count() as u64) < u64::from(k);
-    for (name, it) in facts {
+    for (name, standby) in facts {
         let is_member =
-            current.set.get(name).copied() == it.incarnation && is_member(current, name);
-        let is_proven = it.proven_for.is_some_and(|proven| {
-            is_short || it.heard == Heard::Yes && (!it.has_failed || proven >= PROVEN_FOR)
+            current.set.get(name).copied() == standby.incarnation && is_member(current, name);
+        let is_proven = standby.proven_for.is_some_and(|proven| {
+            is_short || standby.heard == Heard::Yes && (!standby.has_failed || proven >= PROVEN_FOR)
         });
-        if !is_member && it.priority > 0 && is_proven && it.late_for.is_none() && it.is_connected {
+        if !is_member && standby.priority > 0 && is_proven && standby.late_for.is_none() && standby.is_connected {
             pool.insert(name.clone());
         }
     }
     let chosen = choose(&pool, k, facts);
-    // A choice by tag or zone gives nobody up as long as too few others confirm.
+    // Preferences by tag or zone apply only if enough of the preferred standbys acknowledge.
     let confirmed = chosen.iter().filter(|name| confirms(facts, name)).count() as u64;
     let chosen = if confirmed >= u64::from(k) {
         chosen
@@ -176,11 +175,11 @@ pub fn wanted(
     let next_k = k.min(possible);
     if settings.mode == Mode::Strict && next_k < settings.k_min {
         return Wanted::TooFew {
-            confirm: judged.confirm.len(),
+            confirm: classified.confirm.len(),
         };
     }
-    let change = change(current, facts, &chosen, next_k, &judged.leaving);
-    match (other(current, change), judged.alone_for) {
+    let change = change(current, facts, &chosen, next_k, &classified.leaving);
+    match (other(current, change), classified.alone_for) {
         (Wanted::Same, Some(lasted)) => Wanted::PrimaryAlone { lasted },
         (answer, _) => answer,
     }
@@ -195,82 +194,88 @@ fn confirms(facts: &BTreeMap<MemberName, StandbyFacts>, name: &MemberName) -> bo
 }
 
 fn judge(current: &Rule, facts: &BTreeMap<MemberName, StandbyFacts>) -> Judged {
-    let mut judged = Judged::default();
-    let (mut late, mut unwilling) = (Vec::new(), Vec::new());
+    let mut classified = Judged::default();
+    let (mut late, mut ineligible) = (Vec::new(), Vec::new());
     let mut is_unclear = false;
     for (name, incarnation) in &current.set {
-        let Some(it) = facts.get(name) else {
-            judged
+        let Some(standby) = facts.get(name) else {
+            classified
                 .leaving
-                .insert(name.clone(), "is no member".to_owned());
+                .insert(name.clone(), "is no longer a cluster member".to_owned());
             continue;
         };
-        if it.incarnation != Some(*incarnation) {
-            let why = "its data directory is another one now".to_owned();
-            judged.leaving.insert(name.clone(), why);
-        } else if is_late(it) {
-            late.push((name, it));
-        } else if it.priority > 0 {
-            judged.confirm.insert(name.clone());
+        if standby.incarnation != Some(*incarnation) {
+            let cause = "its data directory was replaced".to_owned();
+            classified.leaving.insert(name.clone(), cause);
+        } else if is_late(standby) {
+            late.push((name, standby));
+        } else if standby.priority > 0 {
+            classified.confirm.insert(name.clone());
         } else {
-            unwilling.push((name, it));
+            ineligible.push((name, standby));
         }
     }
-    // One that confirms proves that the primary's network works, and goes on being needed.
-    let has_willing = !judged.confirm.is_empty();
-    let has_any = has_willing || !unwilling.is_empty();
-    let late = late.into_iter().map(|it| (it, has_any));
-    let unwilling = unwilling.into_iter().map(|it| (it, has_willing));
-    for ((name, it), others_suffice) in late.chain(unwilling) {
-        match why_drop(it, others_suffice) {
-            Some(why) => {
-                judged.leaving.insert(name.clone(), why);
+    // A standby that acknowledges shows that the primary's network works, and is kept until it has
+    // a replacement.
+    let has_eligible = !classified.confirm.is_empty();
+    let has_any = has_eligible || !ineligible.is_empty();
+    let late = late.into_iter().map(|entry| (entry, has_any));
+    let ineligible = ineligible.into_iter().map(|entry| (entry, has_eligible));
+    for ((name, standby), others_suffice) in late.chain(ineligible) {
+        match why_drop(standby, others_suffice) {
+            Some(cause) => {
+                classified.leaving.insert(name.clone(), cause);
             }
             None => {
-                judged.kept.insert(name.clone());
-                is_unclear |= it.heard != Heard::Yes;
-                // While it was away, or was not pointed here yet, nothing was the primary's fault.
-                let late_for = it.late_for.unwrap_or_default();
-                let lasted = it.tries_for.map_or(late_for, |tries| tries.min(late_for));
-                let least = judged.alone_for.map_or(lasted, |least| least.min(lasted));
-                judged.alone_for = Some(least).filter(|_| it.late_for.is_some());
+                classified.kept.insert(name.clone());
+                is_unclear |= standby.heard != Heard::Yes;
+                // Time during which the standby was down or not configured for this primary does
+                // not count against the primary.
+                let late_for = standby.late_for.unwrap_or_default();
+                let lasted = standby.tries_for.map_or(late_for, |tries| tries.min(late_for));
+                let shortest = classified.alone_for.map_or(lasted, |shortest| shortest.min(lasted));
+                classified.alone_for = Some(shortest).filter(|_| standby.late_for.is_some());
             }
         }
     }
-    if !judged.confirm.is_empty() || is_unclear {
-        judged.alone_for = None;
+    if !classified.confirm.is_empty() || is_unclear {
+        classified.alone_for = None;
     }
-    judged
+    classified
 }
 
-/// The primary asks to drop it: late for long, or its server is known to be gone.
-fn is_late(it: &StandbyFacts) -> bool {
-    let is_down = it.cannot_confirm.is_some() && !it.is_connected;
-    is_down && it.late_for.is_some() || it.late_for.is_some_and(|late| late >= GRAY_AFTER)
+/// Whether the standby has been late for too long, or is late and known to be down.
+fn is_late(standby: &StandbyFacts) -> bool {
+    let is_down = standby.cannot_confirm.is_some() && !standby.is_connected;
+    is_down && standby.late_for.is_some() || standby.late_for.is_some_and(|late| late >= GRAY_AFTER)
 }
 
-/// Another one confirms, or the leader cannot reach it either, or it says so itself. On the primary's
-/// word alone nobody is left to be the last: a network that dies would degrade it in its last second,
-/// and no failover were possible.
-fn why_drop(it: &StandbyFacts, others_suffice: bool) -> Option<String> {
-    if let Some(why) = &it.cannot_confirm {
-        return Some(why.clone());
+/// Why the standby can be removed: it reports a fault itself, the leader cannot reach it either, or
+/// other standbys acknowledge.
+///
+/// The primary's report alone never removes the last standby. Otherwise a primary that is losing
+/// its network could switch to asynchronous replication just before it disappears, and prevent a
+/// failover.
+fn why_drop(standby: &StandbyFacts, others_suffice: bool) -> Option<String> {
+    if let Some(cause) = &standby.cannot_confirm {
+        return Some(cause.clone());
     }
-    if it.heard == Heard::No {
-        return Some("is not heard".to_owned());
+    if standby.heard == Heard::No {
+        return Some("is unreachable".to_owned());
     }
     if !others_suffice {
         return None;
     }
-    Some(if it.priority == 0 {
-        it.kept_out().to_owned()
+    Some(if standby.priority == 0 {
+        standby.kept_out().to_owned()
     } else {
-        "does not confirm in time".to_owned()
+        "is not acknowledging commits in time".to_owned()
     })
 }
 
-/// Whole classes of the highest priorities until there are k; of the primary's zone fewer than k,
-/// when another zone can confirm: then any k and the primary lie in two zones.
+/// Selects whole priority classes, highest first, until there are `k` standbys. If another zone is
+/// available, fewer than `k` come from the primary's zone, so that every acknowledged commit is in
+/// two zones.
 fn choose(
     pool: &BTreeSet<MemberName>,
     k: u32,
@@ -282,7 +287,7 @@ fn choose(
         pool.iter().map(|name| (fact(name).rank(), name)).collect();
     by_priority.sort_by(|left, right| right.0.cmp(&left.0).then_with(|| left.1.cmp(right.1)));
     let mut chosen = BTreeSet::new();
-    let mut near = 0;
+    let mut in_primary_zone = 0;
     let mut class = None;
     for (priority, name) in by_priority {
         if class != Some(priority) && chosen.len() as u64 >= u64::from(k) {
@@ -290,10 +295,10 @@ fn choose(
         }
         class = Some(priority);
         if fact(name).is_in_zone_of_primary && has_other_zone {
-            if near + 1 >= k {
+            if in_primary_zone + 1 >= k {
                 continue;
             }
-            near += 1;
+            in_primary_zone += 1;
         }
         chosen.insert(name.clone());
     }
@@ -316,15 +321,15 @@ fn change(
     let gone = current
         .set
         .iter()
-        .filter(|one| set.get(one.0) != Some(one.1));
+        .filter(|entry| set.get(entry.0) != Some(entry.1));
     let leaving = gone.map(|(name, _)| {
-        let unwilling = facts.get(name).filter(|it| it.priority == 0);
-        let why = leaving.get(name).cloned();
-        let why = why.or_else(|| Some(unwilling?.kept_out().to_owned()));
+        let ineligible = facts.get(name).filter(|standby| standby.priority == 0);
+        let cause = leaving.get(name).cloned();
+        let cause = cause.or_else(|| Some(ineligible?.kept_out().to_owned()));
         let silent = facts.get(name).filter(|facts| facts.cannot_seal);
-        let why = why.or_else(|| silent.map(|_| "its clusterd is unreachable".to_owned()));
-        let why = why.unwrap_or_else(|| "others go before by tag or zone".to_owned());
-        (name.clone(), why)
+        let cause = cause.or_else(|| silent.map(|_| "its clusterd is unreachable".to_owned()));
+        let cause = cause.unwrap_or_else(|| "other standbys are preferred by priority or zone".to_owned());
+        (name.clone(), cause)
     });
     Change {
         k,

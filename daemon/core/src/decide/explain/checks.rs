@@ -63,14 +63,14 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
         member: member.cloned(),
         outcome,
     };
-    let mut all: Vec<Check> = of_cluster.into_iter().map(|one| check(None, one)).collect();
+    let mut all: Vec<Check> = of_cluster.into_iter().map(|entry| check(None, entry)).collect();
     for (name, member) in &view.state.members {
         let found = match reachable(view, name) {
             Some(report) => of_member(view, member.kind, report),
             None if has_quorum => vec![("daemon", fault(view, name, unreachable(view, name)))],
             None => vec![("daemon", Outcome::Unknown(unreachable(view, name)))],
         };
-        all.extend(found.into_iter().map(|one| check(Some(name), one)));
+        all.extend(found.into_iter().map(|entry| check(Some(name), entry)));
     }
     all
 }
@@ -149,8 +149,8 @@ fn synchronous(view: &ClusterView) -> Option<Outcome> {
     let have = found.names().count().min(active as usize);
     let mut message = format!("{have} of {wanted} required standbys acknowledge commits");
     for standby in &found.standbys {
-        if let Some(why) = &standby.why_not {
-            message.push_str(&format!("; {}: {why}", standby.member));
+        if let Some(cause) = &standby.why_not {
+            message.push_str(&format!("; {}: {cause}", standby.member));
         }
     }
     Some(if found.writes_wait || have < wanted.min(eligible(view)) {
@@ -200,7 +200,7 @@ fn unreachable(view: &ClusterView, name: &MemberName) -> Problem {
     }
     let rules = &view.state.live_rules;
     if rules.iter().any(|rule| rule.set.contains_key(name)) {
-        message.push_str("; this synchronous standby cannot seal its WAL for a failover");
+        message.push_str("; this synchronous standby cannot report its end of WAL for a failover");
     }
     let remedy =
         format!("start clusterd on {name}; if it is running, check its log and the network");
@@ -249,13 +249,13 @@ fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
         PostgresStatus::Stopped(_) => "is stopped".to_owned(),
         PostgresStatus::Starting { .. } => "is starting".to_owned(),
         PostgresStatus::Stopping => "is stopping".to_owned(),
-        PostgresStatus::Unresponsive { .. } => "does not respond".to_owned(),
-        PostgresStatus::Unusable { why, .. } => format!("cannot use its data directory: {why}"),
-        PostgresStatus::Unknown { why } => format!("is in an unknown state: {why}"),
+        PostgresStatus::Unresponsive { .. } => "is not responding".to_owned(),
+        PostgresStatus::Unusable { why: cause, .. } => format!("cannot use its data directory: {cause}"),
+        PostgresStatus::Unknown { why: cause } => format!("is in an unknown state: {cause}"),
     };
     let message = format!("PostgreSQL {state}");
     match &report.busy {
-        Some(busy) => Outcome::Warning(problem(message, format!("wait for {} to end", busy.with))),
+        Some(busy) => Outcome::Warning(problem(message, format!("wait for {} to finish", busy.with))),
         None => {
             let remedy = format!("check the server log; clusterd reports: {}", report.verdict);
             fault(view, &report.member, problem(message, remedy))

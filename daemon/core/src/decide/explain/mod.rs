@@ -1,5 +1,6 @@
-//! "If the primary died now …": the same decision with the primary's report removed, no second
-//! implementation.
+//! Explanations for operators: failover readiness, fault tolerance and health.
+//!
+//! The failover prediction runs the real decision rules on a view without the primary's report.
 
 mod checks;
 
@@ -19,7 +20,7 @@ use super::reason::Reason;
 
 pub use checks::{Check, Outcome, checks};
 
-/// Why losing the primary's host would not lead to a failover, however good the candidates are.
+/// A condition that prevents automatic failover regardless of the candidates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// The remaining voters would not be a majority.
@@ -53,9 +54,10 @@ impl Obstacle {
         match self {
             Obstacle::NoQuorum { .. } => "start the unreachable voters, or add a voter",
             Obstacle::Paused => "run `clusterctl resume` when the work is done",
-            Obstacle::NoSynchronousStandby => "see the check synchronous-standbys",
+            Obstacle::NoSynchronousStandby => "see the synchronous-standbys check",
             Obstacle::CannotSeal(_) => {
-                "start clusterd there, or wait until the leader has changed the synchronous standbys"
+                "start clusterd on these members, or wait for the leader to choose other \
+                 synchronous standbys"
             }
         }
     }
@@ -77,7 +79,7 @@ impl fmt::Display for Obstacle {
                 let names: Vec<&str> = names.iter().map(MemberName::as_str).collect();
                 write!(
                     f,
-                    "{} may hold acknowledged commits and cannot seal",
+                    "{} may hold acknowledged commits and cannot report the end of WAL",
                     names.join(", ")
                 )
             }
@@ -108,14 +110,14 @@ pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
             missing.map(|(name, _)| name).collect(),
         ));
     };
-    let heard = heard_standbys(view, holder);
+    let reachable = heard_standbys(view, holder);
     let rules = demanding(&state.live_rules);
-    let rule = rules.iter().find(|rule| spare_seals(rule, &heard) < 0)?;
+    let rule = rules.iter().find(|rule| spare_seals(rule, &reachable) < 0)?;
     if rule.k == 0 {
         return Some(Obstacle::NoSynchronousStandby);
     }
     let can_seal = |name: &MemberName| {
-        heard
+        reachable
             .iter()
             .any(|report| report.member == *name && is_named(rule, report))
     };
