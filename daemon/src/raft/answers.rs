@@ -1,4 +1,4 @@
-//! What the store answers: where we stand in Raft, and why something was not done.
+//! Result and error types of the cluster store.
 
 use std::time::Duration;
 
@@ -6,82 +6,83 @@ use cluster_core::change::{Applied, Rejected};
 use cluster_core::model::lease::LeaderVote;
 use cluster_core::model::{NodeId, RuleId};
 
-/// Where this process stands in Raft. Advisory: permission comes from [`super::ClusterStore::renew`] and
+/// This process's Raft role. Advisory only: authority comes from [`super::ClusterStore::renew`] and
 /// [`super::ClusterStore::confirm_leadership`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    /// The newest vote this member knows.
+    /// The latest vote known to this member.
     pub vote: Option<LeaderVote>,
-    /// The library says that this process leads.
+    /// openraft reports this process as the leader.
     pub is_leader: bool,
-    /// It has committed and applied an entry of its own under this vote.
+    /// The leader has committed and applied an entry of its own under this vote.
     pub is_ready: bool,
     /// Whether this member is a voter now.
     pub is_voter: bool,
-    /// Who leads, as far as known.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// Where the leader's gRPC listens.
+    /// The leader's gRPC address.
     pub leader_address: Option<String>,
     /// Raft term.
     pub term: u64,
-    /// On a leader: how long ago a quorum answered. Changes of it alone wake nobody.
+    /// On a leader, the time since a quorum last responded. A change of this value alone does not
+    /// notify watchers.
     pub quorum_ack_age: Option<Duration>,
-    /// A leader that sends nothing because no quorum answers.
+    /// The leader has suspended heartbeats because it has lost its quorum.
     pub is_silent: bool,
 }
 
 /// Why a proposal did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Committed, and refused by the rules; nothing changed.
+    /// The entry was committed but rejected by the state machine; nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// Not written: somebody else leads, or nobody.
-    #[error("this member does not lead")]
+    /// Nothing was written, because this member is not the leader.
+    #[error("this member is not the Raft leader")]
     NotLeader {
-        /// Who leads, as far as known.
+        /// The current leader, if known.
         leader: Option<NodeId>,
-        /// Where it listens.
+        /// The leader's gRPC address.
         address: Option<String>,
     },
-    /// It may or may not be committed later.
-    #[error("no answer from a quorum in time; the change may still happen")]
+    /// The entry may still be committed later.
+    #[error("timed out waiting for a Raft quorum; the change may still take effect")]
     TimedOutUnknown,
     /// Raft has stopped in this process.
     #[error("Raft has stopped: {0}")]
     Stopped(String),
 }
 
-/// A confirmed renewal.
+/// A confirmed lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RenewAnswer {
-    /// D: how long the lease lasts, from the moment before the request was sent.
+    /// The lease duration, counted from just before the request was sent.
     pub lease: Duration,
-    /// The newest live rule of the epoch.
+    /// The latest live sync quorum of the epoch.
     pub newest_rule: RuleId,
 }
 
-/// Why a renewal was not confirmed.
+/// Why a lease renewal was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RenewRefused {
-    /// Ask the leader.
-    #[error("this member does not lead")]
+    /// The request must go to the leader.
+    #[error("this member is not the Raft leader")]
     NotLeader {
-        /// Who leads, as far as known.
+        /// The current leader, if known.
         leader: Option<NodeId>,
-        /// Where it listens.
+        /// The leader's gRPC address.
         address: Option<String>,
     },
     /// The leader has not committed an entry of its own yet.
-    #[error("the leader was elected a moment ago and is not ready")]
+    #[error("the Raft leader was just elected and is not ready yet")]
     NotReady,
-    /// The round did not reach a quorum.
-    #[error("no quorum answered")]
+    /// The heartbeat round did not reach a quorum.
+    #[error("the Raft leader could not reach a quorum")]
     NoQuorum,
-    /// The asker holds nothing: its epoch ended, or was never its own. It must stop.
-    #[error("not granted: {why}")]
+    /// The caller does not hold the current epoch and must stop its primary.
+    #[error("lease not granted: {why}")]
     NotGranted {
-        /// What is true instead.
+        /// How the cluster state differs from the request.
         why: String,
     },
     /// Raft has stopped in this process.
@@ -89,24 +90,24 @@ pub enum RenewRefused {
     Stopped(String),
 }
 
-/// Why the voters could not be changed.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Somebody else leads.
-    #[error("this member does not lead")]
+    /// This member is not the leader.
+    #[error("this member is not the Raft leader")]
     NotLeader,
-    /// Another change is under way, or the new member does not catch up.
-    #[error("could not change the voters: {0}")]
+    /// Another change is in progress, or the new node is not catching up.
+    #[error("could not change the Raft voters: {0}")]
     Refused(String),
-    /// It may or may not happen later.
-    #[error("no answer from a quorum in time; the change may still happen")]
+    /// The change may still take effect later.
+    #[error("timed out waiting for a Raft quorum; the change may still take effect")]
     TimedOutUnknown,
 }
 
-/// A proposal that was committed and applied here.
+/// A proposal that was committed and applied locally.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// What it did.
+    /// The result of applying it.
     pub applied: Applied,
     /// Its log index.
     pub index: u64,

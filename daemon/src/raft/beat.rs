@@ -1,9 +1,12 @@
-//! When a leader's next heartbeat is due, and which.
+//! Schedules the leader's heartbeats.
 //!
-//! Every round of messages to the voters keeps them from calling an election, also the one that confirms a renewal. So a
-//! heartbeat goes out only so long after the newest round, whatever that was for. While everybody answers those, a heartbeat
-//! between two needs no answer. The library's own heartbeats know nothing of the other rounds, and are off; one goes out
-//! after something was committed, and every second all the same, because only it tells a follower again what is committed.
+//! Any round of messages resets the followers' election timers, including the round that confirms a
+//! lease renewal, so a heartbeat is due one interval after the latest round of any kind. While all
+//! members answer those rounds, the heartbeats in between need no reply.
+//!
+//! openraft's own timer is disabled because it does not know about the other rounds. A full
+//! openraft heartbeat is still triggered after each commit and once a second, because only that
+//! carries the commit index.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,24 +16,25 @@ use tokio::time::Instant;
 use super::network::Peer;
 use super::store::Shared;
 
-/// The library's heartbeat goes out this often at least.
+/// Maximum interval between full heartbeats.
 const WHOLE_EVERY: Duration = Duration::from_secs(1);
 
-/// When the newest round began.
+/// Tracks when the latest message round started.
 #[derive(Debug, Default)]
 pub struct Beat(Mutex<Rounds>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Rounds {
     newest: Option<Instant>,
-    /// The library's own.
+    /// The latest full heartbeat.
     whole: Option<Instant>,
-    /// The newest entry that one in its turn has told of as committed: the one sent right after the commit may be too early.
+    /// The commit index announced by the latest scheduled full heartbeat. The one sent right after
+    /// a commit does not count, because it may be too early.
     told: Option<u64>,
 }
 
 impl Beat {
-    /// A message goes out to every voter now.
+    /// Records that a round of messages to all voters starts now.
     pub fn begins(&self, now: Instant) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).newest = Some(now);
     }
@@ -44,22 +48,23 @@ impl Beat {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).told = committed;
     }
 
-    /// For how long none need go out, when one has to every `interval`.
+    /// The time until the next heartbeat is due.
     pub fn rest(&self, interval: Duration, now: Instant) -> Duration {
         self.rounds().newest.map_or(Duration::ZERO, |newest| {
             (newest + interval).saturating_duration_since(now)
         })
     }
 
-    /// The newest round, when those who answered it need not be asked again, with everything until `committed` known to them.
+    /// The start of the latest round, unless a full heartbeat is due because of its age or a new
+    /// commit index.
     fn answered_by(&self, now: Instant, committed: Option<u64>) -> Option<Instant> {
         let Rounds {
             newest,
-            whole,
-            told,
+            whole: last_full,
+            told: announced_commit,
         } = self.rounds();
-        let is_soon = whole.is_some_and(|whole| now < whole + WHOLE_EVERY);
-        newest.filter(|_| is_soon && told == committed)
+        let is_recent = last_full.is_some_and(|last_full| now < last_full + WHOLE_EVERY);
+        newest.filter(|_| is_recent && announced_commit == committed)
     }
 
     fn rounds(&self) -> Rounds {
@@ -68,21 +73,21 @@ impl Beat {
 }
 
 impl Shared {
-    /// Lets the library send one to every member, with what is committed by now.
+    /// Triggers a full heartbeat, which carries the commit index, to every member.
     pub async fn send_heartbeat(&self) {
         self.beat.begins_whole(Instant::now());
-        // An error means that Raft has stopped, which others report.
+        // An error means that Raft has stopped, which is reported elsewhere.
         let _ = self.raft.trigger().heartbeat().await;
     }
 
-    /// The newest entry that this process knows to be committed.
+    /// The latest index that this process knows to be committed.
     fn committed(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let applied = metrics.borrow().last_applied;
-        applied.map(|it| it.index)
+        applied.map(|log_id| log_id.index)
     }
 
-    /// Sends the one that is due.
+    /// Sends a one-way or a full heartbeat, whichever is due.
     pub async fn send_due_heartbeat(&self, now: Instant) {
         let committed = self.committed();
         let newest = self.beat.answered_by(now, committed);
@@ -94,7 +99,8 @@ impl Shared {
         }
     }
 
-    /// Greets every member if all of them have answered the round that began at `newest`. False: that is not enough.
+    /// Sends one-way heartbeats if every member has answered the round that started at `newest`.
+    /// Returns false if a full heartbeat is needed.
     fn greet_all(&self, newest: Instant) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -103,8 +109,8 @@ impl Shared {
         let others: Vec<_> = nodes.filter(|(node, _)| **node != own).collect();
         let ids: Vec<u64> = others.iter().map(|(node, _)| **node).collect();
         self.silence.has_heard_all(metrics.vote, &ids, newest)
-            && others.into_iter().all(|(node, place)| {
-                Peer::new(Arc::clone(&self.links), *node, place).greet(metrics.vote)
+            && others.into_iter().all(|(node, peer_node)| {
+                Peer::new(Arc::clone(&self.links), *node, peer_node).greet(metrics.vote)
             })
     }
 }
@@ -115,29 +121,29 @@ mod tests {
 
     #[test]
     fn a_heartbeat_is_due_only_so_long_after_any_round() {
-        let (beat, begin) = (Beat::default(), Instant::now());
+        let (schedule, begin) = (Beat::default(), Instant::now());
         let ms = Duration::from_millis;
-        assert_eq!(beat.rest(ms(130), begin), ms(0));
-        beat.begins(begin);
-        assert_eq!(beat.rest(ms(130), begin + ms(50)), ms(80));
-        beat.begins(begin + ms(60));
-        assert_eq!(beat.rest(ms(130), begin + ms(130)), ms(60));
-        assert_eq!(beat.rest(ms(130), begin + ms(190)), ms(0));
+        assert_eq!(schedule.rest(ms(130), begin), ms(0));
+        schedule.begins(begin);
+        assert_eq!(schedule.rest(ms(130), begin + ms(50)), ms(80));
+        schedule.begins(begin + ms(60));
+        assert_eq!(schedule.rest(ms(130), begin + ms(130)), ms(60));
+        assert_eq!(schedule.rest(ms(130), begin + ms(190)), ms(0));
     }
 
     #[test]
     fn the_library_has_its_turn_every_second() {
-        let (beat, begin) = (Beat::default(), Instant::now());
+        let (schedule, begin) = (Beat::default(), Instant::now());
         let ms = Duration::from_millis;
-        beat.begins(begin);
-        assert_eq!(beat.answered_by(begin, Some(7)), None, "it has had none");
-        beat.begins_whole(begin);
-        assert_eq!(beat.answered_by(begin, Some(7)), None, "not told in turn");
-        beat.tells(Some(7));
+        schedule.begins(begin);
+        assert_eq!(schedule.answered_by(begin, Some(7)), None, "no full heartbeat was sent yet");
+        schedule.begins_whole(begin);
+        assert_eq!(schedule.answered_by(begin, Some(7)), None, "the commit index was not announced yet");
+        schedule.tells(Some(7));
         let newest = begin + ms(900);
-        beat.begins(newest);
-        assert_eq!(beat.answered_by(begin + ms(950), Some(7)), Some(newest));
-        assert_eq!(beat.answered_by(begin + ms(950), Some(8)), None, "news");
-        assert_eq!(beat.answered_by(begin + ms(1_000), Some(7)), None);
+        schedule.begins(newest);
+        assert_eq!(schedule.answered_by(begin + ms(950), Some(7)), Some(newest));
+        assert_eq!(schedule.answered_by(begin + ms(950), Some(8)), None, "news");
+        assert_eq!(schedule.answered_by(begin + ms(1_000), Some(7)), None);
     }
 }

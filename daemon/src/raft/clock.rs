@@ -1,4 +1,4 @@
-//! The library's runtime: tokio, but its timers are coalesced with ours.
+//! The async runtime for openraft: tokio, with timers coalesced with the daemon's.
 
 use std::future::Future;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use crate::coalesced;
 
-/// Differs from [`TokioRuntime`] in [`AsyncRuntime::sleep_until`] alone, which the library's own tick waits with.
+/// Differs from [`TokioRuntime`] only in [`AsyncRuntime::sleep_until`], which drives openraft's
+/// tick.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct CoalescedRuntime;
 

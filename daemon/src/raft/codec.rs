@@ -1,52 +1,52 @@
-//! Versioned bytes for what is stored: log entries, votes, snapshots, identities.
+//! The versioned record format for log entries, votes, snapshots and identities.
 //!
-//! A record is `version (1) | crc32 (4) | length (4) | JSON`. The surprise: decoding is strict
-//! beyond what serde does. A field this program does not know is an error, because skipping it
-//! would let two members apply the same entry differently [F10].
+//! A record is `version (1) | crc32 (4) | length (4) | JSON`. Decoding is stricter than serde: an
+//! unknown field is an error, because ignoring it would let two members apply the same entry
+//! differently.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// The only record version there is so far.
+/// The current record format version.
 pub const VERSION: u8 = 1;
 
 const HEADER: usize = 9;
 
-/// Why bytes are no record.
+/// Why a record could not be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Shorter than it says, or than a header.
-    #[error("the record is cut short: {have} of {want} bytes")]
+    /// The record is shorter than a header, or does not have its declared length.
+    #[error("record is truncated: found {have} of {want} bytes")]
     Truncated {
         /// Bytes found.
         have: usize,
         /// Bytes needed.
         want: usize,
     },
-    /// The checksum does not fit the bytes.
-    #[error("the record's checksum does not match its bytes")]
+    /// The checksum does not match.
+    #[error("record checksum mismatch")]
     Checksum,
-    /// Written by a later program.
-    #[error("the record has format version {found}; this program knows {VERSION} only")]
+    /// The record was written by a newer version.
+    #[error("unsupported record format version {found}; this clusterd supports version {VERSION}")]
     Version {
         /// The version found.
         found: u8,
     },
-    /// The bytes are whole but say something this program does not understand.
-    #[error("the record cannot be understood: {why}")]
+    /// The record is intact but its content is not supported.
+    #[error("unsupported record content: {why}")]
     NotUnderstood {
-        /// What was unknown.
+        /// The unsupported content.
         why: String,
     },
 }
 
-/// `value` as a record.
+/// Encodes `value` as a record.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let payload = to_json(value)?;
     let length = u32::try_from(payload.len())
         .map_err(|_| CodecError::NotUnderstood {
-            why: "a record above 4 GiB".to_owned(),
+            why: "record exceeds 4 GiB".to_owned(),
         })?
         .to_be_bytes();
     let mut record = Vec::with_capacity(HEADER + payload.len());
@@ -57,7 +57,7 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     Ok(record)
 }
 
-/// The value in a record.
+/// Decodes a record.
 pub fn decode<T: Serialize + DeserializeOwned>(record: &[u8]) -> Result<T, CodecError> {
     let Some((header, payload)) = record.split_at_checked(HEADER) else {
         return Err(CodecError::Truncated {
@@ -83,21 +83,21 @@ pub fn decode<T: Serialize + DeserializeOwned>(record: &[u8]) -> Result<T, Codec
     from_json(payload)
 }
 
-/// `value` as bare JSON, for the wire.
+/// Encodes `value` as plain JSON, for the wire.
 pub fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     serde_json::to_vec(value).map_err(|error| CodecError::NotUnderstood {
         why: error.to_string(),
     })
 }
 
-/// A value from bare JSON; refuses every field that would be lost.
+/// Decodes plain JSON and rejects any field that deserialization would drop.
 pub fn from_json<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let not_understood = |error: serde_json::Error| CodecError::NotUnderstood {
+    let unsupported = |error: serde_json::Error| CodecError::NotUnderstood {
         why: error.to_string(),
     };
-    let value: T = serde_json::from_slice(bytes).map_err(not_understood)?;
-    let written: Value = serde_json::from_slice(bytes).map_err(not_understood)?;
-    let kept = serde_json::to_value(&value).map_err(not_understood)?;
+    let value: T = serde_json::from_slice(bytes).map_err(unsupported)?;
+    let written: Value = serde_json::from_slice(bytes).map_err(unsupported)?;
+    let kept = serde_json::to_value(&value).map_err(unsupported)?;
     match first_lost(&written, &kept) {
         None => Ok(value),
         Some(path) => Err(CodecError::NotUnderstood {
@@ -111,7 +111,7 @@ fn first_lost(written: &Value, kept: &Value) -> Option<String> {
     match (written, kept) {
         (Value::Object(written), Value::Object(kept)) => {
             written.iter().find_map(|(key, inner)| match kept.get(key) {
-                // A field left out when it is null or empty says nothing.
+                // A null field carries no information, so it may be dropped.
                 None if inner.is_null() => None,
                 None => Some(key.clone()),
                 Some(other) => first_lost(inner, other).map(|rest| format!("{key}.{rest}")),

@@ -1,10 +1,10 @@
-//! Files that are on disk when the call returns.
+//! File operations that are durable when they return.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Forces the directory entry of `path` to disk.
+/// Fsyncs the directory that contains `path`.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),
@@ -12,7 +12,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes a directory that survives a power cut; nothing to do when it is there.
+/// Creates a directory and its parents durably, unless it exists.
 pub fn create_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -30,18 +30,18 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// Replaces the file at `path` as a whole: either the old bytes or the new ones are there.
+/// Replaces the file at `path` atomically and durably.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let draft = path.with_extension("tmp");
-    let mut file = File::create(&draft)?;
+    let temporary = path.with_extension("tmp");
+    let mut file = File::create(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     drop(file);
-    fs::rename(&draft, path)?;
+    fs::rename(&temporary, path)?;
     sync_parent(path)
 }
 
-/// Forces a directory with everything in it to disk.
+/// Fsyncs a directory and everything in it.
 pub fn sync_tree(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;

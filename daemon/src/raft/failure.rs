@@ -1,12 +1,12 @@
-//! The end of a store: after one failed write nothing may be written or answered again, because
-//! nobody knows what is on disk [F6]. The process must stop.
+//! Fatal Raft failures. After a failed write the state on disk is unknown, so the member must not
+//! write or answer again and the process must exit.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Told once, with a sentence for the operator; must end the process.
+/// Called once with a message for the operator; must terminate the process.
 pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// Whether, and why, this member must take no further part in Raft.
+/// Records the fatal failure, if any, that excludes this member from Raft.
 #[derive(Clone)]
 pub struct Failure {
     why: Arc<Mutex<Option<String>>>,
@@ -14,7 +14,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Nothing has failed yet.
+    /// Creates a handle with no failure recorded.
     pub fn new(on_failure: OnFailure) -> Failure {
         Failure {
             why: Arc::default(),
@@ -22,20 +22,20 @@ impl Failure {
         }
     }
 
-    /// Marks the end, once; later calls change nothing.
-    pub fn fail(&self, why: &str) {
+    /// Records a fatal failure. Only the first call has an effect.
+    pub fn fail(&self, cause: &str) {
         {
             let mut slot = self.why.lock().unwrap_or_else(PoisonError::into_inner);
             if slot.is_some() {
                 return;
             }
-            *slot = Some(why.to_owned());
+            *slot = Some(cause.to_owned());
         }
-        tracing::error!(reason = why, "this member takes no further part in Raft");
-        (self.on_failure)(why);
+        tracing::error!(reason = cause, "fatal Raft error; this member stops participating");
+        (self.on_failure)(cause);
     }
 
-    /// Why, if it has failed.
+    /// The cause of the failure, if there was one.
     pub fn why(&self) -> Option<String> {
         self.why
             .lock()

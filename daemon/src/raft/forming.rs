@@ -1,10 +1,12 @@
-//! Forming the group exactly once, or being let into one that exists.
+//! Forms the Raft group exactly once, or joins an existing one.
 //!
-//! The group forms only when every listed member is reachable and says: empty store, empty or
-//! adoptable data directory, same list. There is no timeout that forms it with fewer [F3 F4]. The
-//! first of the sorted list coordinates: it makes its own identity durable, gives every other its
-//! identity, and only then lets Raft begin. After a crash it resumes at the same place: as long as
-//! its own log is empty nobody can have voted.
+//! The group forms only when every listed member is reachable and reports an empty store, an empty
+//! or adoptable data directory, and the same member list. No timeout forms it with fewer members,
+//! which could create two clusters.
+//!
+//! The first member in sorted order coordinates: it persists its own identity, assigns the others
+//! theirs, and only then initializes Raft. After a crash it can resume, because no member can have
+//! voted while its log is empty.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +22,12 @@ use super::handshake::{Call, PROOF_KEY};
 use super::network::Channels;
 use super::types::{Founder, Identity, PeerNode};
 
-/// Pause between two looks at the others.
+/// Interval between probes of the other members.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long one question to another member may take.
+/// Timeout of one RPC to another member.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 
-/// What it takes to call on other members' doors.
+/// The client for other members' `JoinHandler`s.
 #[derive(Clone)]
 pub(super) struct Caller {
     pub channels: Arc<Channels>,
@@ -40,7 +42,7 @@ impl Caller {
         let channel = self.channels.to(address, self.tls.as_ref(), &self.times);
         channel
             .map(RaftClient::new)
-            .map_err(|error| format!("no address: {error}"))
+            .map_err(|error| format!("invalid address: {error}"))
     }
 
     fn request<T>(&self, method: &str, to: &str, message: T) -> Result<tonic::Request<T>, String> {
@@ -55,12 +57,12 @@ impl Caller {
         let mut request = tonic::Request::new(message);
         let proof = proof
             .parse()
-            .map_err(|_| "the proof is no metadata".to_owned())?;
+            .map_err(|_| "the authentication proof is not valid gRPC metadata".to_owned())?;
         request.metadata_mut().insert(PROOF_KEY, proof);
         Ok(request)
     }
 
-    /// Asks `to` what it knows.
+    /// Probes the state of member `to`.
     pub async fn probe(&self, to: &str, address: &str) -> Result<v1::ProbeReply, String> {
         let message = v1::ProbeRequest {
             from: self.own.clone(),
@@ -72,11 +74,11 @@ impl Caller {
         if reply.name == to {
             Ok(reply)
         } else {
-            Err(format!("{} answers there", reply.name))
+            Err(format!("the address belongs to member {}", reply.name))
         }
     }
 
-    /// Gives `to` the identity of `node_id`; repeating it is safe.
+    /// Assigns `identity` to member `to`. Idempotent.
     pub async fn adopt(
         &self,
         to: &str,
@@ -84,24 +86,24 @@ impl Caller {
         identity: &Identity,
         list_hash: Option<&str>,
     ) -> Result<(), String> {
-        let told = self.probe(to, address).await?;
-        if !told.cluster_id.is_empty() {
-            let same = told.cluster_id == identity.cluster_id
-                && told.generation == identity.generation
-                && told.node_id == identity.node_id;
+        let reply = self.probe(to, address).await?;
+        if !reply.cluster_id.is_empty() {
+            let same = reply.cluster_id == identity.cluster_id
+                && reply.generation == identity.generation
+                && reply.node_id == identity.node_id;
             return if same {
                 Ok(())
             } else {
                 Err(format!(
-                    "it is node {} of cluster {}",
-                    told.node_id, told.cluster_id
+                    "it is already node {} of cluster {}",
+                    reply.node_id, reply.cluster_id
                 ))
             };
         }
         let message = v1::AdoptRequest {
             from: self.own.clone(),
             to: to.to_owned(),
-            nonce: told.nonce,
+            nonce: reply.nonce,
             cluster_id: identity.cluster_id.clone(),
             generation: identity.generation,
             node_id: identity.node_id,
@@ -128,7 +130,7 @@ impl Caller {
         };
         answer
             .await
-            .map_or_else(|why| why, |reply| reply.waiting_for)
+            .map_or_else(|cause| cause, |reply| reply.waiting_for)
     }
 }
 
@@ -136,7 +138,7 @@ async fn limited<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, String> {
     match tokio::time::timeout(ASK_LIMIT, call).await {
-        Err(_elapsed) => Err(format!("no answer within {ASK_LIMIT:?}")),
+        Err(_elapsed) => Err(format!("no response within {ASK_LIMIT:?}")),
         Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
             Err("unreachable".to_owned())
         }
@@ -145,110 +147,111 @@ async fn limited<T>(
     }
 }
 
-/// What the others' answers add up to.
+/// The outcome of probing all other members.
 #[derive(Debug, PartialEq, Eq)]
 enum Finding {
     /// Every listed member is ready.
     Complete,
-    /// These members know a cluster: this attempt is over.
+    /// The members at these indexes already belong to a cluster, so no new one is formed.
     ClusterExists(Vec<usize>),
-    /// Somebody is missing or says no.
+    /// A member is unreachable or not ready.
     Waiting(String),
 }
 
-/// Returns when this member has an identity, however long that takes.
-pub(super) async fn find_identity(door: &Door, caller: &Caller) -> Identity {
-    let doorway = &*door.shared;
-    let mut said = String::new();
+/// Waits, without a timeout, until this member has an identity.
+pub(super) async fn find_identity(handler: &Door, join_client: &Caller) -> Identity {
+    let state = &*handler.shared;
+    let mut last_logged = String::new();
     loop {
-        if let Some(identity) = doorway.store.identity() {
-            if !identity.founders.is_empty() && doorway.store.is_pristine() {
-                give_identities(doorway, caller, &identity).await;
+        if let Some(identity) = state.store.identity() {
+            if !identity.founders.is_empty() && state.store.is_pristine() {
+                give_identities(state, join_client, &identity).await;
             }
-            doorway
+            state
                 .status
                 .send_replace(GroupStatus::Member(identity.clone()));
             return identity;
         }
-        let waiting = look(doorway, caller).await;
-        if let Some(why) = waiting
-            && doorway.store.identity().is_none()
+        let waiting = look(state, join_client).await;
+        if let Some(cause) = waiting
+            && state.store.identity().is_none()
         {
-            if said != why {
-                tracing::info!(reason = "group-not-formed", "{why}");
-                said.clone_from(&why);
+            if last_logged != cause {
+                tracing::info!(reason = "group-not-formed", "{cause}");
+                last_logged.clone_from(&cause);
             }
-            doorway.status.send_replace(GroupStatus::Waiting(why));
-            let mut status = doorway.status.subscribe();
+            state.status.send_replace(GroupStatus::Waiting(cause));
+            let mut status = state.status.subscribe();
             let is_member = status.wait_for(|status| matches!(status, GroupStatus::Member(_)));
-            // Elapsed: look again. The sender lives as long as the door.
+            // On timeout, probe again. The sender lives as long as the join handler.
             let _ = tokio::time::timeout(LOOK_EVERY, is_member).await;
         }
     }
 }
 
-/// One look at all others; says what is waited for.
-async fn look(doorway: &Doorway, caller: &Caller) -> Option<String> {
-    let members = doorway.list.members();
+/// Probes all other members once, and returns what this member is waiting for.
+async fn look(state: &Doorway, join_client: &Caller) -> Option<String> {
+    let members = state.list.members();
     let answers = join_all(members.iter().map(|member| async {
-        if member.name == doorway.own {
+        if member.name == state.own {
             return None;
         }
-        Some(caller.probe(member.name.as_str(), &member.address).await)
+        Some(join_client.probe(member.name.as_str(), &member.address).await)
     }))
     .await;
-    match judge(doorway, &answers) {
-        Finding::Waiting(why) => Some(why),
-        Finding::ClusterExists(knowing) => {
-            let own = members.iter().find(|member| member.name == doorway.own)?;
+    match judge(state, &answers) {
+        Finding::Waiting(cause) => Some(cause),
+        Finding::ClusterExists(in_cluster) => {
+            let own = members.iter().find(|member| member.name == state.own)?;
             let mut waiting = None;
-            for place in knowing {
+            for index in in_cluster {
                 waiting = Some(
-                    caller
-                        .ask_to_join(&members[place], own, doorway.nonce)
+                    join_client
+                        .ask_to_join(&members[index], own, state.nonce)
                         .await,
                 );
             }
             waiting
         }
-        Finding::Complete if *doorway.list.first() == doorway.own => found(doorway)
+        Finding::Complete if *state.list.first() == state.own => found(state)
             .await
             .err()
-            .map(|error| format!("could not keep the identity: {error}")),
-        Finding::Complete => Some(format!("waiting for {} to form it", doorway.list.first())),
+            .map(|error| format!("could not store the Raft identity: {error}")),
+        Finding::Complete => Some(format!("waiting for {} to form the Raft group", state.list.first())),
     }
 }
 
-fn judge(doorway: &Doorway, answers: &[Option<Result<v1::ProbeReply, String>>]) -> Finding {
-    let members = doorway.list.members();
-    let told = |place: usize| match &answers[place] {
-        Some(Ok(told)) => Some(told),
+fn judge(state: &Doorway, answers: &[Option<Result<v1::ProbeReply, String>>]) -> Finding {
+    let members = state.list.members();
+    let reply = |index: usize| match &answers[index] {
+        Some(Ok(reply)) => Some(reply),
         _ => None,
     };
-    let knowing: Vec<usize> = (0..members.len())
-        .filter(|place| told(*place).is_some_and(|told| !told.cluster_id.is_empty()))
+    let in_cluster: Vec<usize> = (0..members.len())
+        .filter(|index| reply(*index).is_some_and(|reply| !reply.cluster_id.is_empty()))
         .collect();
-    if !knowing.is_empty() {
-        return Finding::ClusterExists(knowing);
+    if !in_cluster.is_empty() {
+        return Finding::ClusterExists(in_cluster);
     }
     let (mut adoptable, mut standbys) = (Vec::new(), Vec::new());
     for (member, answer) in members.iter().zip(answers) {
         let name = &member.name;
         let (data_dir, system) = match answer {
             None => (
-                doorway.data_dir.word(),
-                doorway.data_dir.system_identifier().unwrap_or(0),
+                state.data_dir.word(),
+                state.data_dir.system_identifier().unwrap_or(0),
             ),
-            Some(Err(why)) => return Finding::Waiting(format!("waiting for {name}: {why}")),
-            Some(Ok(told)) if told.list_hash != doorway.list.hash() => {
+            Some(Err(cause)) => return Finding::Waiting(format!("waiting for {name}: {cause}")),
+            Some(Ok(reply)) if reply.list_hash != state.list.hash() => {
                 return Finding::Waiting(format!(
-                    "the member list of {name} differs from ours (make them the same)"
+                    "the member list of {name} differs from this member's; use the same list \
+                     on every member"
                 ));
             }
-            Some(Ok(told)) if !told.store_is_empty => {
+            Some(Ok(reply)) if !reply.store_is_empty => {
                 return Finding::Waiting(format!("the Raft store of {name} is not empty"));
             }
-            Some(Ok(told)) => (told.data_dir.as_str(), told.system_identifier),
+            Some(Ok(reply)) => (reply.data_dir.as_str(), reply.system_identifier),
         };
         if data_dir == ADOPTABLE {
             adoptable.push((name.to_string(), system));
@@ -256,59 +259,61 @@ fn judge(doorway: &Doorway, answers: &[Option<Result<v1::ProbeReply, String>>]) 
             standbys.push((name.to_string(), system));
         } else if data_dir != DataDir::Empty.word() && data_dir != DataDir::None.word() {
             return Finding::Waiting(format!(
-                "the data directory of {name} is {data_dir}: it holds data that no voter of a \
-                 group vouches for (move it aside, or take it over)"
+                "the data directory of {name} has state \"{data_dir}\": it contains data \
+                 that belongs to no Raft voter; move it away, or adopt it with clusterd \
+                 --take-over"
             ));
         }
     }
     databases(&adoptable, &standbys).map_or(Finding::Complete, Finding::Waiting)
 }
 
-/// What is wrong with the databases that members bring, each with its name and system identifier:
-/// one may bring the cluster's first data, and others may bring standbys of exactly that.
+/// Validates the members' existing databases, given as (member name, system identifier). At most
+/// one may bootstrap the cluster, and any others must be its standbys.
 fn databases(adoptable: &[(String, u64)], standbys: &[(String, u64)]) -> Option<String> {
-    let names = |them: &[(String, u64)]| -> String {
-        let names: Vec<&str> = them.iter().map(|(name, _)| name.as_str()).collect();
+    let names = |databases_found: &[(String, u64)]| -> String {
+        let names: Vec<&str> = databases_found.iter().map(|(name, _)| name.as_str()).collect();
         names.join(" and ")
     };
     if adoptable.len() > 1 {
         return Some(format!(
-            "{} each bring a database; one may (take its standbys over with clusterd --take-over, or \
-             empty the data directories of the others: they are cloned)",
+            "{} each have an existing database, but only one is allowed; adopt its standbys \
+             with clusterd --take-over, or empty the other data directories so that they are \
+             cloned",
             names(adoptable)
         ));
     }
     let Some((primary, system)) = adoptable.first() else {
         return (!standbys.is_empty()).then(|| {
             format!(
-                "{}: a standby is taken over together with its primary, which no member brings \
-                 (start clusterd --take-over on the primary's host)",
+                "{}: a standby can only be taken over together with its primary, which no \
+                 member has; run clusterd --take-over on the primary's host",
                 names(standbys)
             )
         });
     };
-    let strangers: Vec<String> = standbys
+    let mismatched: Vec<String> = standbys
         .iter()
-        .filter(|(_, of)| of != system)
-        .map(|(name, of)| format!("{name} (system identifier {of})"))
+        .filter(|(_, system_id)| system_id != system)
+        .map(|(name, system_id)| format!("{name} (system identifier {system_id})"))
         .collect();
-    (!strangers.is_empty()).then(|| {
+    (!mismatched.is_empty()).then(|| {
         format!(
-            "{} is no standby of the database that {primary} brings (system identifier {system}): \
-             end clusterd there, and let that member begin with an empty data directory",
-            strangers.join(" and ")
+            "{} is not a standby of the database on {primary} (system identifier {system}); \
+             stop clusterd there and restart it with an empty data directory",
+            mismatched.join(" and ")
         )
     })
 }
 
-/// The first step of forming, and the only one that cannot be taken back.
-async fn found(doorway: &Doorway) -> std::io::Result<()> {
+/// Persists the coordinator's identity: the first and only irreversible step of forming the group.
+async fn found(state: &Doorway) -> std::io::Result<()> {
     let node = |member: &ListedMember| PeerNode {
         name: member.name.to_string(),
         address: member.address.clone(),
     };
     let founders: Vec<Founder> = (1..)
-        .zip(doorway.list.members())
+        .zip(state.list.members())
         .map(|(node_id, member)| Founder {
             node_id,
             node: node(member),
@@ -320,12 +325,12 @@ async fn found(doorway: &Doorway) -> std::io::Result<()> {
         node_id: 1,
         founders,
     };
-    tracing::info!(cluster = identity.cluster_id, "forming the group");
-    doorway.store.adopt(identity).await
+    tracing::info!(cluster = identity.cluster_id, "forming the Raft group");
+    state.store.adopt(identity).await
 }
 
-/// Gives every other founder its identity; returns when all have it on disk.
-async fn give_identities(doorway: &Doorway, caller: &Caller, own: &Identity) {
+/// Assigns every other founder its identity, and returns once all have persisted it.
+async fn give_identities(state: &Doorway, join_client: &Caller, own: &Identity) {
     for founder in &own.founders {
         if founder.node_id == own.node_id {
             continue;
@@ -337,12 +342,12 @@ async fn give_identities(doorway: &Doorway, caller: &Caller, own: &Identity) {
         };
         let PeerNode { name, address } = &founder.node;
         loop {
-            let given = caller
-                .adopt(name, address, &identity, Some(doorway.list.hash()))
+            let result = join_client
+                .adopt(name, address, &identity, Some(state.list.hash()))
                 .await;
-            let Err(why) = given else { break };
-            doorway.status.send_replace(GroupStatus::Waiting(format!(
-                "forming: waiting for {name}: {why}"
+            let Err(cause) = result else { break };
+            state.status.send_replace(GroupStatus::Waiting(format!(
+                "forming the Raft group: waiting for {name}: {cause}"
             )));
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -354,7 +359,7 @@ mod tests {
     use super::databases;
 
     fn brought(names: &[(&str, u64)]) -> Vec<(String, u64)> {
-        let owned = names.iter().map(|(name, of)| ((*name).to_owned(), *of));
+        let owned = names.iter().map(|(name, system_id)| ((*name).to_owned(), *system_id));
         owned.collect()
     }
 
@@ -366,18 +371,18 @@ mod tests {
         assert_eq!(ask(&[], &[]), None);
         assert_eq!(ask(&[("a", 7)], &[]), None);
         assert_eq!(ask(&[("a", 7)], &[("b", 7), ("c", 7)]), None);
-        let told = |primaries, standbys| ask(primaries, standbys).unwrap_or_default();
-        assert!(told(&[("a", 7), ("b", 7)], &[]).contains("a and b each bring"));
-        assert!(told(&[], &[("b", 7)]).contains("which no member brings"));
-        let why = told(&[("a", 7)], &[("b", 7), ("c", 8)]);
+        let problem = |primaries, standbys| ask(primaries, standbys).unwrap_or_default();
+        assert!(problem(&[("a", 7), ("b", 7)], &[]).contains("a and b each have"));
+        assert!(problem(&[], &[("b", 7)]).contains("which no member has"));
+        let cause = problem(&[("a", 7)], &[("b", 7), ("c", 8)]);
         assert!(
-            why.starts_with("c (system identifier 8) is no standby"),
-            "{why}"
+            cause.starts_with("c (system identifier 8) is not a standby"),
+            "{cause}"
         );
-        let why = told(&[("a", 7)], &[("b", 0)]);
+        let cause = problem(&[("a", 7)], &[("b", 0)]);
         assert!(
-            why.contains("is no standby"),
-            "an older version says none: {why}"
+            cause.contains("is not a standby"),
+            "an older version reports no system identifier: {cause}"
         );
     }
 }

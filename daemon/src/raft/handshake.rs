@@ -1,8 +1,7 @@
-//! The proof that both ends know the cluster's secret, and the memory of how far each peer's store
-//! had come.
+//! Peer authentication with the cluster secret, and the latest store mark seen from each peer.
 //!
-//! It keeps strangers and other clusters out [F17]; it is no replacement for TLS, because the body
-//! of a message is not covered.
+//! Authentication keeps out unknown hosts and other clusters. It does not cover the message body,
+//! so it is no substitute for TLS.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,20 +10,20 @@ use super::mark::StoreMark;
 
 pub use crate::secret::{Call, ClusterSecret, PROOF_KEY, SECRET_LEAST};
 
-/// The furthest this process has seen the store of each peer.
+/// The latest store mark that this process has seen from each peer.
 #[derive(Debug, Default)]
 pub struct SeenMarks {
     by_node: Mutex<BTreeMap<u64, StoreMark>>,
 }
 
 impl SeenMarks {
-    /// The furthest the store of `node` was seen.
+    /// The latest mark seen from `node`.
     pub fn of(&self, node: u64) -> StoreMark {
         let seen = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         seen.get(&node).copied().unwrap_or_default()
     }
 
-    /// `node` showed `mark`.
+    /// Records a mark received from `node`.
     pub fn note(&self, node: u64, mark: StoreMark) {
         let mut seen = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         let known = seen.entry(node).or_default();

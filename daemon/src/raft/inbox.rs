@@ -1,8 +1,8 @@
-//! Raft's messages from the other voters, checked before they reach the library.
+//! Validates incoming Raft messages before passing them to openraft.
 //!
-//! A member answers only to its own id as read from its store, in its own cluster and generation,
-//! to a caller that proves the secret. openraft counts even a conflict as an acknowledgement, so a
-//! wiped store must not answer at all; it has no id, and nothing is attached here.
+//! A member answers only authenticated messages addressed to the node id in its store, for its own
+//! cluster and generation. openraft counts even a conflict response as an acknowledgement, so a
+//! wiped store must not answer at all: it has no id, and no Raft instance is attached.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -20,66 +20,67 @@ use super::mark::StoreMark;
 use super::network::{Links, Method};
 use super::types::{Raft, TypeConfig};
 
-/// Of so many refused nodes one line is written each. Judgement: more than any group has.
+/// The maximum number of nodes whose refusals are logged; more than any group has.
 const REFUSED_MOST: usize = 64;
 
-/// Why a message was not answered.
+/// Why a message was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The proof does not fit: another secret, or a stranger.
-    #[error("the caller does not know this cluster's secret")]
+    /// The caller could not prove that it knows the cluster secret.
+    #[error("authentication failed: the caller does not have this cluster's secret")]
     NotProven,
-    /// Meant for somebody else.
+    /// The message is addressed to another node or cluster.
     #[error("{0}")]
     NotForUs(String),
-    /// This member takes no part in Raft now.
+    /// This member is temporarily not participating in Raft.
     #[error("{0}")]
     NotNow(String),
-    /// The message cannot be understood.
-    #[error("the message cannot be understood: {0}")]
+    /// The message could not be decoded.
+    #[error("could not decode the message: {0}")]
     NotUnderstood(String),
-    /// This member must never take part again.
+    /// This member has failed permanently.
     #[error("{0}")]
     Failed(String),
 }
 
-/// One message as it came in.
+/// An incoming Raft message.
 #[derive(Clone, Debug)]
 pub struct Incoming {
-    /// Which call.
+    /// The RPC method.
     pub method: Method,
-    /// The cluster it is for.
+    /// The target cluster.
     pub cluster_id: String,
-    /// Its life.
+    /// The target cluster's generation.
     pub generation: u64,
-    /// Node that sent it.
+    /// The sender's node id.
     pub from: u64,
-    /// Node it is meant for.
+    /// The recipient's node id.
     pub to: u64,
-    /// The sender's store.
+    /// The sender's store mark.
     pub mark: StoreMark,
-    /// How far the sender has seen ours.
+    /// The latest mark that the sender has seen from this member.
     pub seen: StoreMark,
-    /// The message.
+    /// The encoded openraft message.
     pub payload: Vec<u8>,
-    /// The caller's proof.
+    /// The caller's authentication proof.
     pub proof: String,
 }
 
-/// What goes back.
+/// The reply to a Raft message.
 #[derive(Clone, Debug)]
 pub struct Outgoing {
-    /// Who answers.
+    /// This member's node id.
     pub from: u64,
-    /// Our store.
+    /// This member's store mark.
     pub mark: StoreMark,
-    /// How far we have seen the sender's.
+    /// The latest mark that this member has seen from the caller.
     pub seen: StoreMark,
-    /// The answer.
+    /// The encoded openraft response.
     pub payload: Vec<u8>,
 }
 
-/// The receiving side of Raft's transport; exists before there is a Raft. Clones are the same.
+/// The receiving side of the Raft transport. It exists before Raft starts; clones share their
+/// state.
 #[derive(Clone)]
 pub struct Inbox {
     secret: ClusterSecret,
@@ -89,21 +90,22 @@ pub struct Inbox {
     refused: Arc<Mutex<BTreeMap<u64, String>>>,
 }
 
-/// A running Raft.
+/// The running Raft instance that receives the messages.
 #[derive(Clone)]
 pub struct Attached {
-    /// The library.
+    /// The openraft handle.
     pub raft: Raft,
-    /// Our side of the links.
+    /// The shared transport state.
     pub links: Arc<Links>,
-    /// Votes are refused before this moment: the library forgets its vote lease over a restart.
+    /// Vote requests are refused until this time, because openraft forgets its leader lease on
+    /// restart.
     pub refuse_votes_until: Instant,
-    /// When a leader was last heard.
+    /// When a message from a leader was last received.
     pub heard_leader: Arc<watch::Sender<Option<Instant>>>,
 }
 
 impl Inbox {
-    /// An inbox nobody reads yet.
+    /// Creates an inbox with no Raft instance attached.
     pub fn new(secret: ClusterSecret) -> Inbox {
         Inbox {
             secret,
@@ -114,7 +116,7 @@ impl Inbox {
         }
     }
 
-    /// Follows this member's way into the group.
+    /// Watches this member's progress in joining the group.
     pub fn status(&self) -> watch::Receiver<GroupStatus> {
         self.status.subscribe()
     }
@@ -123,11 +125,11 @@ impl Inbox {
         Arc::clone(&self.status)
     }
 
-    pub(super) fn open_door(&self, door: Door) {
-        *self.door.write().unwrap_or_else(PoisonError::into_inner) = Some(door);
+    pub(super) fn open_door(&self, handler: Door) {
+        *self.door.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
     }
 
-    /// The member's door, once its store is open.
+    /// The join handler, once the store is open.
     pub fn door(&self) -> Option<Door> {
         self.door
             .read()
@@ -135,7 +137,7 @@ impl Inbox {
             .clone()
     }
 
-    /// From now on messages reach `attached`.
+    /// Starts passing messages to `attached`.
     pub fn attach(&self, attached: Attached) {
         *self
             .attached
@@ -143,7 +145,7 @@ impl Inbox {
             .unwrap_or_else(PoisonError::into_inner) = Some(attached);
     }
 
-    /// From now on nothing is answered.
+    /// Refuses all further messages.
     pub fn detach(&self) {
         *self
             .attached
@@ -152,15 +154,16 @@ impl Inbox {
         *self.door.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// The cluster's secret.
+    /// The cluster secret.
     pub fn secret(&self) -> &ClusterSecret {
         &self.secret
     }
 
-    /// Answers one message.
+    /// Handles one message.
     ///
     /// # Errors
-    /// [`Refusal`]; the library has not seen the message.
+    ///
+    /// [`Refusal`].
     pub async fn answer(&self, incoming: Incoming) -> Result<Outgoing, Refusal> {
         let call = Call {
             cluster_id: &incoming.cluster_id,
@@ -177,15 +180,15 @@ impl Inbox {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
-            .ok_or_else(|| Refusal::NotNow("this member belongs to no cluster yet".to_owned()))?;
+            .ok_or_else(|| Refusal::NotNow("this member does not belong to a cluster yet".to_owned()))?;
         if let Err(refusal) = attached.check(&incoming) {
             self.say_once(incoming.from, &refusal);
             return Err(refusal);
         }
         let payload = attached.pass_on(&incoming).await?;
         let links = &attached.links;
-        if let Some(why) = links.failure.why() {
-            return Err(Refusal::Failed(why));
+        if let Some(cause) = links.failure.why() {
+            return Err(Refusal::Failed(cause));
         }
         Ok(Outgoing {
             from: links.identity.node_id,
@@ -197,15 +200,15 @@ impl Inbox {
 }
 
 impl Inbox {
-    /// A voter that means somebody else calls many times a second, and is worth one line.
+    /// Logs each distinct refusal once, because a misdirected peer retries many times a second.
     fn say_once(&self, from: u64, refusal: &Refusal) {
-        let Refusal::NotForUs(why) = refusal else {
+        let Refusal::NotForUs(cause) = refusal else {
             return;
         };
-        let mut said = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        if said.get(&from) != Some(why) && said.len() < REFUSED_MOST {
-            said.insert(from, why.clone());
-            tracing::warn!(from, reason = "raft-refused", "refused node {from}: {why}");
+        let mut logged = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.get(&from) != Some(cause) && logged.len() < REFUSED_MOST {
+            logged.insert(from, cause.clone());
+            tracing::warn!(from, reason = "raft-refused", "refused Raft message from node {from}: {cause}");
         }
     }
 }
@@ -213,8 +216,8 @@ impl Inbox {
 impl Attached {
     fn check(&self, incoming: &Incoming) -> Result<(), Refusal> {
         let own = &self.links.identity;
-        if let Some(why) = self.links.failure.why() {
-            return Err(Refusal::Failed(why));
+        if let Some(cause) = self.links.failure.why() {
+            return Err(Refusal::Failed(cause));
         }
         if incoming.cluster_id != own.cluster_id || incoming.generation != own.generation {
             return Err(Refusal::NotForUs(format!(
@@ -241,17 +244,17 @@ impl Attached {
     fn check_vote(&self, from: u64) -> Result<(), Refusal> {
         if Instant::now() < self.refuse_votes_until {
             return Err(Refusal::NotNow(
-                "started a moment ago; votes later".to_owned(),
+                "this member has just started and is not voting yet".to_owned(),
             ));
         }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
         let is_known = membership.voter_ids().any(|voter| voter == from);
-        // Without a membership we are new, and cannot know who the voters are.
+        // A new node has no membership yet and cannot know the voters.
         if !is_known && membership.voter_ids().next().is_some() {
             return Err(Refusal::NotForUs(format!(
-                "node {from} is no voter of this cluster"
+                "node {from} is not a voter in this cluster"
             )));
         }
         Ok(())
@@ -298,19 +301,20 @@ impl Attached {
         }
     }
 
-    /// A proven peer that sends what we do not know runs a later version: stop, never skip [F10].
+    /// Decodes the payload. An authenticated peer that sends unknown content runs a newer version;
+    /// ignoring it could make the state diverge, so this member stops.
     fn understand<T: Serialize + DeserializeOwned>(
         &self,
         incoming: &Incoming,
     ) -> Result<T, Refusal> {
         codec::from_json(&incoming.payload).map_err(|error: CodecError| {
-            let why = format!(
-                "node {} sent a Raft message this clusterd does not understand: {error}; start \
-                 the version the leader runs",
+            let cause = format!(
+                "could not decode a Raft message from node {}: {error}; run the same \
+                 clusterd version as the leader",
                 incoming.from
             );
-            self.links.failure.fail(&why);
-            Refusal::NotUnderstood(why)
+            self.links.failure.fail(&cause);
+            Refusal::NotUnderstood(cause)
         })
     }
 }

@@ -1,9 +1,9 @@
-//! The Raft log and vote, on disk before anybody is told.
+//! The durable Raft log and vote. Nothing is acknowledged before it is on disk.
 //!
-//! One thread writes. At each wake-up it takes everything that waits, writes it as one batch, makes
-//! it durable, moves the mark, and only then answers, in order of arrival. The whole log is also
-//! kept in memory (it is bounded by snapshots), so the engine is read only when the store is opened.
-//! After one failed write the store answers errors for ever [F6].
+//! A single writer thread takes all queued jobs, writes them as one durable batch, advances the
+//! store mark, and then replies in arrival order. The whole log is also kept in memory, bounded by
+//! snapshots, so the storage engine is read only on open. After one failed write, every later write
+//! fails.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -27,14 +27,14 @@ use super::records::{Change, Records, SledRecords};
 use super::store_open::{self, Contents, StoreError, key};
 use super::types::{Entry, Identity, LogId, StorageError, TypeConfig, Vote};
 
-/// How many writes may wait. openraft waits for each append, so a handful is the most there is.
+/// Capacity of the write queue. openraft waits for each append, so only a few are ever queued.
 const QUEUE: usize = 64;
 
-/// How long one batch may take before the disk counts as stuck and the member must stop. Far above
-/// the worst fsync of a working disk; sled waits for ever on a full one.
+/// How long a batch may take before the disk counts as hung and the member must stop. Far above the
+/// slowest fsync of a working disk; sled blocks forever on a full one.
 pub const WRITE_LIMIT: Duration = Duration::from_secs(20);
 
-/// The log store; clones are the same store.
+/// The Raft log store. Clones share their state.
 #[derive(Clone)]
 pub struct LogStore {
     shared: Arc<Shared>,
@@ -49,10 +49,10 @@ struct Shared {
     finished: watch::Receiver<bool>,
 }
 
-/// One write and who waits for it.
+/// A write and its completion callback.
 struct Job {
     changes: Vec<Change>,
-    /// Removed after the changes are durable, without anybody waiting.
+    /// Keys to delete after the changes are durable; the deletion is not synced.
     forget: Vec<Vec<u8>>,
     done: Done,
 }
@@ -63,18 +63,19 @@ enum Done {
 }
 
 impl LogStore {
-    /// Opens the store in `directory`, making an empty one when there is none.
+    /// Opens the store in `directory`, or creates an empty one.
     ///
-    /// `member` is named in the way out that errors tell.
+    /// `member` is used only in the remedy of error messages.
     ///
     /// # Errors
-    /// Damaged, truncated, rolled back or foreign: this member must not vote.
+    ///
+    /// The store is damaged, truncated, rolled back or foreign. This member must not vote.
     pub fn open(directory: &Path, member: &str, failure: Failure) -> Result<LogStore, StoreError> {
         let (records, mark_file, contents) = store_open::open(directory, member)?;
         LogStore::start(Box::new(records), mark_file, contents, failure)
     }
 
-    /// As [`LogStore::open`], over any engine.
+    /// Starts the writer thread on an opened store.
     fn start(
         records: Box<SledRecords>,
         mark_file: MarkFile,
@@ -114,34 +115,34 @@ impl LogStore {
         })
     }
 
-    /// How far the store has come, durably.
+    /// The current durable store mark.
     pub fn mark(&self) -> StoreMark {
         *self.shared.mark.borrow()
     }
 
-    /// How far it had come when it was opened.
+    /// The store mark at the time of opening.
     pub fn opened_at(&self) -> StoreMark {
         self.shared.opened_at
     }
 
-    /// Whose store this is; `None` for an empty one.
+    /// The store's identity; `None` for an empty store.
     pub fn identity(&self) -> Option<Identity> {
         self.read(|contents| contents.identity.clone())
     }
 
-    /// Whether nothing was ever voted or appended.
+    /// Whether the store has never held a vote or a log entry.
     pub fn is_pristine(&self) -> bool {
         self.read(|contents| {
             contents.vote.is_none() && contents.entries.is_empty() && contents.purged.is_none()
         })
     }
 
-    /// How many entries are kept.
+    /// The number of retained log entries.
     pub fn kept_entries(&self) -> usize {
         self.read(|contents| contents.entries.len())
     }
 
-    /// The newest kept command that `pick` wants something of.
+    /// The result of `pick` for the latest retained command that it accepts.
     pub fn last_command<T>(&self, mut pick: impl FnMut(&Command) -> Option<T>) -> Option<T> {
         self.read(|contents| {
             contents
@@ -155,16 +156,17 @@ impl LogStore {
         })
     }
 
-    /// Makes this the store of `identity`, durably.
+    /// Persists `identity` as the store's identity.
     ///
     /// # Errors
-    /// It has another identity already, or the write failed.
+    ///
+    /// The store already has another identity, or the write failed.
     pub async fn adopt(&self, identity: Identity) -> io::Result<()> {
         match self.identity() {
             Some(known) if known == identity => return Ok(()),
             Some(known) => {
                 return Err(io::Error::other(format!(
-                    "this store belongs to node {} of cluster {}",
+                    "this Raft store belongs to node {} of cluster {}",
                     known.node_id, known.cluster_id
                 )));
             }
@@ -180,7 +182,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Ends the writer thread and waits until the files are closed.
+    /// Stops the writer thread and waits until the files are closed.
     pub async fn close(&self) {
         drop(
             self.shared
@@ -190,7 +192,7 @@ impl LogStore {
                 .take(),
         );
         let mut finished = self.shared.finished.clone();
-        // An error means the thread is gone as well.
+        // An error also means that the thread has exited.
         let _ = finished.wait_for(|is_finished| *is_finished).await;
     }
 
@@ -215,8 +217,8 @@ impl LogStore {
     }
 
     async fn submit(&self, job: Job) -> io::Result<()> {
-        if let Some(why) = self.shared.failure.why() {
-            return Err(io::Error::other(why));
+        if let Some(cause) = self.shared.failure.why() {
+            return Err(io::Error::other(cause));
         }
         let jobs = self
             .shared
@@ -245,9 +247,9 @@ impl LogStore {
     }
 }
 
-/// What the writer thread owns.
+/// The state of the writer thread.
 struct Writer {
-    /// Told before and after each batch.
+    /// Notifies the watchdog thread before and after each batch.
     watched: std::sync::mpsc::Sender<()>,
     records: Box<dyn Records>,
     mark_file: MarkFile,
@@ -266,18 +268,18 @@ impl Writer {
                 return;
             }
             let outcome = match self.failure.why() {
-                Some(why) => Err(why),
+                Some(cause) => Err(cause),
                 None => self.write(&mut jobs).map_err(|error| {
-                    let why = format!("could not write the Raft store: {error}");
-                    self.failure.fail(&why);
-                    why
+                    let cause = format!("could not write the Raft store: {error}");
+                    self.failure.fail(&cause);
+                    cause
                 }),
             };
             for job in jobs.drain(..) {
                 let result = outcome.clone().map_err(io::Error::other);
                 match job.done {
                     Done::Appended(callback) => callback.log_io_completed(result),
-                    // Nobody waits any more: nothing to tell.
+                    // The caller may have stopped waiting.
                     Done::Reply(sender) => drop(sender.send(result)),
                 }
             }
@@ -297,12 +299,13 @@ impl Writer {
         };
         let record = codec::encode(&next).map_err(io::Error::other)?;
         changes.push(Change::Put(key::MARK.to_vec(), record));
-        // The watcher lives as long as this sender.
+        // The watchdog lives as long as this sender.
         let _ = self.watched.send(());
         let written = self.records.write(changes);
         let _ = self.watched.send(());
         written?;
-        // After the batch, before anybody is told: never ahead of the store, never behind a promise.
+        // Write the mark after the batch and before replying, so that it is never ahead of the
+        // store or behind an acknowledgement.
         self.mark_file.write(next)?;
         self.unforced += 1;
         if self.unforced >= FORCE_EVERY {
@@ -319,16 +322,15 @@ impl Writer {
     }
 }
 
-/// A thread that hears of the beginning and the end of each batch, and fails the store when the end
-/// does not come.
+/// Starts a watchdog thread that fails the store if a batch does not finish in time.
 fn watch_writes(failure: Failure) -> Result<std::sync::mpsc::Sender<()>, StoreError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     let watch = move || {
         while receiver.recv().is_ok() {
             if receiver.recv_timeout(WRITE_LIMIT) == Err(RecvTimeoutError::Timeout) {
                 failure.fail(&format!(
-                    "the Raft store has not finished a write within {WRITE_LIMIT:?}: its disk is \
-                     full or stuck"
+                    "a write to the Raft store did not finish within {WRITE_LIMIT:?}: the \
+                     disk is full or hung"
                 ));
                 return;
             }
@@ -354,7 +356,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             contents
                 .entries
                 .range(range)
-                .map(|(_, e)| e.clone())
+                .map(|(_, entry)| entry.clone())
                 .collect()
         }))
     }
@@ -389,7 +391,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        // Goes to disk with the next batch: it only shortens what is re-applied after a restart.
+        // Persisted with the next batch. It only affects how much is re-applied at startup.
         self.change(|contents| contents.committed = committed);
         Ok(())
     }
@@ -449,18 +451,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let failed =
             |error: &io::Error| storage_error(ErrorSubject::Log(log_id), ErrorVerb::Delete, error);
         let record = codec::encode(&log_id).map_err(|error| failed(&io::Error::other(error)))?;
-        let gone: Vec<u64> = self.read(|contents| {
+        let purged: Vec<u64> = self.read(|contents| {
             contents
                 .entries
                 .range(..=log_id.index)
                 .map(|(i, _)| *i)
                 .collect()
         });
-        // The purge mark first, durably; then the entries: the other way round a crash in between
-        // leaves a log that begins nowhere.
+        // Persist the purge point before deleting the entries. In the opposite order, a crash would
+        // leave a gap at the start of the log.
         self.write(
             vec![Change::Put(key::PURGED.to_vec(), record)],
-            gone.iter().map(|index| key::entry(*index)).collect(),
+            purged.iter().map(|index| key::entry(*index)).collect(),
         )
         .await
         .map_err(|error| failed(&error))?;

@@ -1,8 +1,8 @@
-//! From log entry to truth: applies committed entries to `ClusterState`, keeps it in snapshots.
+//! The Raft state machine: applies committed entries to `ClusterState` and takes snapshots.
 //!
-//! The state lives in memory and is rebuilt from the newest snapshot and the log. The surprise: the
-//! lease's [`Granter`] lives under the same lock. Applying an entry and confirming a renewal are
-//! one critical section, so a renewal can never be confirmed against a state that is being revoked.
+//! The state lives in memory and is rebuilt from the latest snapshot and the log. The lease
+//! [`Granter`] is under the same lock, so applying an entry and confirming a renewal exclude each
+//! other, and a renewal is never confirmed for an epoch that is being revoked.
 
 use std::io::{self, Cursor};
 use std::path::{Path, PathBuf};
@@ -33,14 +33,14 @@ use super::types::{
 pub struct AppliedState {
     /// Index of the last applied entry; 0 before the first.
     pub index: u64,
-    /// The truth as of that entry.
+    /// The cluster state as of that entry.
     pub state: Arc<ClusterState>,
 }
 
-/// What one lock protects.
+/// The state protected by the state machine's lock.
 #[derive(Debug)]
 pub struct Inner {
-    /// The replicated truth.
+    /// The replicated cluster state.
     pub state: ClusterState,
     /// The leader's side of the lease.
     pub granter: Granter,
@@ -50,17 +50,19 @@ pub struct Inner {
 }
 
 impl Inner {
-    /// One call credits a waiting granter with a little less than the guard kills before the end of a lease, by the preset in
-    /// force: a clock that jumps ahead must not end the wait before the old holder is gone [E5]. A leader's pulse turns more
-    /// often than that.
+    /// Advances the granter's clock.
+    ///
+    /// One call credits slightly less than `stop_hard`, the margin by which the guard kills a
+    /// primary before its lease ends, so that a forward clock jump cannot end the wait while the
+    /// old primary still runs. The leader's ticker calls this more often than that.
     pub fn let_time_pass(&mut self) {
         let stop_hard = self.state.settings.times().stop_hard;
-        let most = stop_hard.saturating_sub(Duration::from_millis(10));
-        self.granter.pass(super::boottime(), most / 2);
+        let max_credit = stop_hard.saturating_sub(Duration::from_millis(10));
+        self.granter.pass(super::boottime(), max_credit / 2);
     }
 }
 
-/// What a snapshot file holds.
+/// The contents of a snapshot file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored {
@@ -68,7 +70,7 @@ struct Stored {
     state: ClusterState,
 }
 
-/// The state machine; clones are the same machine.
+/// The state machine. Clones share their state.
 #[derive(Clone)]
 pub struct Machine {
     inner: Arc<Mutex<Inner>>,
@@ -78,10 +80,11 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The machine as its newest snapshot in `directory` has it.
+    /// Loads the state machine from the snapshot in `directory`, if there is one.
     ///
     /// # Errors
-    /// A snapshot that is damaged or not understood.
+    ///
+    /// The snapshot is damaged or was written by a newer version.
     pub fn open(directory: &Path, member: &str, failure: Failure) -> Result<Machine, StoreError> {
         let path = directory.join("snapshot");
         let stored = read_snapshot(&path, directory, member)?;
@@ -111,12 +114,12 @@ impl Machine {
         })
     }
 
-    /// The one critical section. Never held over an await.
+    /// Locks the state. Never hold the guard across an await.
     pub fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows the applied state.
+    /// Watches the applied state.
     pub fn watch(&self) -> watch::Receiver<Arc<AppliedState>> {
         self.applied.subscribe()
     }
@@ -128,7 +131,7 @@ impl Machine {
         }));
     }
 
-    #[allow(clippy::result_large_err, reason = "the library's own type")]
+    #[allow(clippy::result_large_err, reason = "the error type is openraft's")]
     fn apply_one(&self, inner: &mut Inner, entry: Entry) -> Result<Answer, StorageError> {
         let log_id = entry.log_id;
         inner.last_applied = Some(log_id);
@@ -140,18 +143,18 @@ impl Machine {
             }
             EntryPayload::Normal(stamp) => {
                 if stamp.version > COMMAND_VERSION {
-                    let why = format!(
-                        "entry {log_id} has command version {}, this clusterd knows up to \
-                         {COMMAND_VERSION}: start a newer one",
+                    let cause = format!(
+                        "Raft log entry {log_id} has command version {}, but this clusterd \
+                         supports up to {COMMAND_VERSION}; upgrade clusterd",
                         stamp.version
                     );
-                    self.failure.fail(&why);
-                    let error = io::Error::other(why);
+                    self.failure.fail(&cause);
+                    let error = io::Error::other(cause);
                     return Err(fault(ErrorSubject::Apply(log_id), ErrorVerb::Read, &error));
                 }
                 let outcome = change::apply(&mut inner.state, log_id.index, &stamp);
-                for broken in change::invariants::check(&inner.state) {
-                    tracing::error!(index = log_id.index, reason = broken, "invariant broken");
+                for violation in change::invariants::check(&inner.state) {
+                    tracing::error!(index = log_id.index, reason = violation, "cluster state invariant violated");
                 }
                 if outcome.is_ok() && matches!(stamp.command, Command::Grant(_)) {
                     inner.granter.granted();
@@ -163,7 +166,7 @@ impl Machine {
         }
     }
 
-    /// Writes `bytes` as the newest snapshot, durably.
+    /// Durably replaces the snapshot file with `bytes`.
     async fn keep(&self, bytes: Vec<u8>) -> io::Result<()> {
         let path = Arc::clone(&self.path);
         tokio::task::spawn_blocking(move || durable::replace(&path, &bytes))
@@ -173,7 +176,7 @@ impl Machine {
 
     fn snapshot_fault(&self, error: &io::Error) -> StorageError {
         self.failure.fail(&format!(
-            "could not write the snapshot {}: {error}",
+            "could not write Raft snapshot {}: {error}",
             self.path.display()
         ));
         fault(ErrorSubject::Snapshot(None), ErrorVerb::Write, error)
@@ -251,7 +254,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok((inner.last_applied, inner.membership.clone()))
     }
 
-    #[allow(clippy::result_large_err, reason = "the library's own type")]
+    #[allow(clippy::result_large_err, reason = "the error type is openraft's")]
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answer>, StorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
@@ -281,9 +284,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
     ) -> Result<(), StorageError> {
         let bytes = snapshot.into_inner();
         let stored: Stored = codec::decode(&bytes).map_err(|error| {
-            let why = format!("the leader's snapshot cannot be used: {error}");
-            self.failure.fail(&why);
-            let error = io::Error::other(why);
+            let cause = format!("could not decode the Raft snapshot received from the leader: {error}");
+            self.failure.fail(&cause);
+            let error = io::Error::other(cause);
             fault(
                 ErrorSubject::Snapshot(Some(meta.signature())),
                 ErrorVerb::Read,

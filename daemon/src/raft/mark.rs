@@ -1,13 +1,13 @@
-//! How far the Raft store has come, kept in a file outside sled, so that a store which was rolled
-//! back (a copied directory, a restored disk image) is noticed [F2].
+//! The store mark: a write counter kept outside sled to detect a Raft store that was rolled back,
+//! for example from a copied directory or a disk image.
 //!
-//! The mark is one number that only grows: every durable batch has the next `sequence`. The file is
-//! written after each batch became durable and before anybody is told, so it is never ahead of an
-//! honest store. It is forced to disk at every opening and every 64 batches only: a power cut
-//! can therefore leave it behind the store, which is harmless, and a roll-back done by people comes
-//! minutes later, when the kernel has long written it. So neither a vote nor an append pays for a
-//! second fsync.
-//! Peers remember the mark as well (`inbox.rs`): they see what both files together would hide.
+//! Every durable batch increments `sequence`. The mark file is written after the batch is durable
+//! and before it is acknowledged, so it is never ahead of an intact store. It is fsynced only on
+//! open and every 64 batches, which saves votes and appends a second fsync. A power failure may
+//! leave it behind the store, which is harmless, and a manual rollback happens long after the
+//! kernel has written it.
+//!
+//! Peers also remember the mark, which detects a rollback of both files together.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -16,26 +16,36 @@ use std::path::Path;
 
 use super::durable;
 
-/// How many batches may be unforced in the file.
+/// The number of batches between fsyncs of the mark file.
 pub const FORCE_EVERY: u64 = 64;
 
 const SLOT: u64 = 512;
 const LENGTH: usize = 28;
 
-/// How far a store has come. Compared by [`StoreMark::contradicts`], never by `<`.
+/// The progress of a store. Compare marks with [`StoreMark::contradicts`], never with `<`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct StoreMark {
-    /// How often the store was opened.
+    /// How many times the store has been opened.
     pub boot: u64,
-    /// Drawn at random at each opening.
+    /// A random number chosen on each open.
     pub nonce: u64,
-    /// How many batches were made durable since the store was made.
+    /// The number of durable batches since the store was created.
     pub sequence: u64,
 }
 
+impl std::fmt::Display for StoreMark {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "write {} (start {}, nonce {:016x})",
+            self.sequence, self.boot, self.nonce
+        )
+    }
+}
+
 impl StoreMark {
-    /// Whether a peer that once saw `self` proves that the store, now at `now` and at
-    /// `opened_at` when it was opened, was rolled back in between.
+    /// Whether `self`, a mark seen earlier by a peer, proves that the store was rolled back.
+    /// `opened_at` is the store's mark when it was opened, and `now` its current mark.
     pub fn contradicts(self, opened_at: StoreMark, now: StoreMark) -> bool {
         if self.boot == 0 {
             return false;
@@ -46,38 +56,38 @@ impl StoreMark {
         self.boot > now.boot || self.sequence > opened_at.sequence
     }
 
-    /// Whether `self` was seen later than `other` of the same store.
+    /// Whether `self` is a later mark of the same store than `other`.
     pub fn is_later_than(self, other: StoreMark) -> bool {
         (self.boot, self.sequence) > (other.boot, other.sequence)
     }
 }
 
-/// The file that holds the mark: two slots, written in turn, so that a torn write leaves one.
+/// The mark file. Its two slots are written alternately, so that one survives a torn write.
 #[derive(Debug)]
 pub struct MarkFile {
     file: File,
 }
 
 impl MarkFile {
-    /// Makes the file with nothing in it, durably and as a whole: killed in between there is none.
+    /// Creates the file with a zero mark, atomically and durably.
     pub fn create(path: &Path) -> io::Result<MarkFile> {
-        let draft = path.with_extension("new");
+        let temporary = path.with_extension("new");
         let file = OpenOptions::new()
             .create(true)
             .truncate(true)
             .read(true)
             .write(true)
-            .open(&draft)?;
+            .open(&temporary)?;
         file.set_len(2 * SLOT)?;
         let made = MarkFile { file };
         made.write(StoreMark::default())?;
         made.file.sync_all()?;
-        fs::rename(&draft, path)?;
+        fs::rename(&temporary, path)?;
         durable::sync_parent(path)?;
         Ok(made)
     }
 
-    /// Opens the file; the mark is `None` when neither slot is whole.
+    /// Opens the file. The mark is `None` if neither slot is valid.
     pub fn open(path: &Path) -> io::Result<(MarkFile, Option<StoreMark>)> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         let slots = [read_slot(&file, 0), read_slot(&file, SLOT)];
@@ -88,7 +98,7 @@ impl MarkFile {
         Ok((MarkFile { file }, newest))
     }
 
-    /// Writes `mark`; it survives the process, not a power cut.
+    /// Writes `mark` without fsync: it survives a process crash but not a power failure.
     pub fn write(&self, mark: StoreMark) -> io::Result<()> {
         let mut bytes = [0u8; LENGTH];
         bytes[4..12].copy_from_slice(&mark.boot.to_be_bytes());
@@ -99,7 +109,7 @@ impl MarkFile {
         self.file.write_all_at(&bytes, (mark.sequence % 2) * SLOT)
     }
 
-    /// Forces what was written to disk.
+    /// Fsyncs the file.
     pub fn force(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -167,8 +177,8 @@ mod tests {
 
     #[test]
     fn a_torn_slot_leaves_the_other() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("mark");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("mark");
         let file = MarkFile::create(&path).unwrap();
         file.write(mark(1, 5, 1)).unwrap();
         file.write(mark(1, 5, 2)).unwrap();

@@ -1,11 +1,11 @@
-//! Raft: the replicated truth on disk and on the wire. Nothing outside this folder knows which
-//! library does it.
+//! Replication of the cluster state with Raft. Only this module depends on openraft.
 //!
-//! [`ClusterStore`] is what the rest of us see. `group` forms the group or waits to be let in,
-//! [`Inbox`] takes other members' messages, `log_store` and `machine` keep what must survive.
+//! [`ClusterStore`] is the interface for the rest of the daemon, and [`Inbox`] receives messages
+//! from other members.
 //!
-//! The surprise: the library's leader never steps down by itself, forgets its vote lease over a
-//! restart and resumes leadership of the same term, so no right of ours rests on its role.
+//! An openraft leader never steps down by itself, forgets its leader lease on restart, and resumes
+//! leadership in the same term. No authority is therefore derived from the role that openraft
+//! reports.
 
 pub mod answers;
 mod beat;
@@ -48,12 +48,12 @@ pub use store::ClusterStore;
 pub use store_open::StoreError;
 pub use types::{Identity, PeerNode};
 
-/// Now, on this host's `CLOCK_BOOTTIME`.
+/// The current time on `CLOCK_BOOTTIME`.
 fn boottime() -> Moment {
     Moment(clusterd_guard::clock::boottime())
 }
 
-/// The kernel's name for this boot; empty when it does not tell.
+/// The kernel's boot id; empty if it is unavailable.
 fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .map(|text| text.trim().to_owned())

@@ -1,7 +1,7 @@
-//! Raft's messages to the other voters, over gRPC.
+//! Sends Raft messages to other members over gRPC.
 //!
-//! `new_client` is awaited inside the Raft core for every confirmation round, so it only copies a
-//! channel that connects by itself. No call is repeated below openraft.
+//! The Raft core awaits `new_client` for every confirmation round, so it only clones a lazily
+//! connecting channel. RPCs are never retried at this layer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,49 +37,50 @@ use super::silence::Silence;
 use super::stream::{AppendStream, AppendStreams, Opening};
 use super::types::{Identity, LogId, PeerNode, TypeConfig, Vote, nothing_new};
 
-/// Lets a test lose messages between two nodes. Production has none.
+/// Lets tests drop messages between two nodes.
 pub trait LinkFaults: Send + Sync + 'static {
     /// Whether a message from node `from` reaches node `to`.
     fn delivers(&self, from: u64, to: u64) -> bool;
 }
 
-/// Everything a message to a peer needs; shared by all clients of this process.
+/// The transport state shared by all peer clients of this process.
 pub struct Links {
-    /// Who we are.
+    /// This member's identity.
     pub identity: Identity,
-    /// The cluster's secret.
+    /// The cluster secret.
     pub secret: ClusterSecret,
-    /// TLS towards peers, when configured.
+    /// The TLS configuration for peer connections, if any.
     pub tls: Option<ClientTlsConfig>,
-    /// The lease preset's times.
+    /// The timing preset.
     pub times: LeaseTimes,
-    /// Our own store, for its mark.
+    /// The local log store, for its mark.
     pub store: LogStore,
-    /// How far peers' stores were seen.
+    /// The latest store mark seen from each peer.
     pub seen: Arc<SeenMarks>,
-    /// Whether we may send.
+    /// Suspends sending while the leader has no quorum.
     pub silence: Arc<Silence>,
-    /// Told when a peer proves that our store was rolled back.
+    /// Notified when a peer proves that the local store was rolled back.
     pub failure: Failure,
-    /// Lost messages, in tests.
+    /// Message loss injected by tests.
     pub faults: Option<Arc<dyn LinkFaults>>,
-    /// One channel an address.
+    /// One channel per address.
     pub channels: Arc<Channels>,
-    /// One stream of appends a node and address.
+    /// One append stream per node and address.
     pub streams: AppendStreams,
 }
 
-/// Channels that connect when first used, one an address.
+/// A cache of lazily connecting channels, one per address.
 #[derive(Debug, Default)]
 pub struct Channels {
     by_address: Mutex<BTreeMap<String, Channel>>,
 }
 
 impl Channels {
-    /// The channel to `address`; makes no connection.
+    /// The channel to `address`, without connecting.
     ///
     /// # Errors
-    /// The address is no `host:port`, or the certificates do not fit.
+    ///
+    /// The address is not `host:port`, or the TLS configuration is invalid.
     pub fn to(
         &self,
         address: &str,
@@ -94,8 +95,8 @@ impl Channels {
             return Ok(channel.clone());
         }
         let scheme = if tls.is_some() { "https" } else { "http" };
-        // A connection to a host that vanished must be given up in about one election, or the link
-        // stays dead for many seconds after the host is back. Whoever waits for nothing need not know.
+        // A connection to a vanished host must be dropped within about one election timeout, or the
+        // link stays dead for many seconds after the host returns. Idle connections are not pinged.
         let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?
             .tcp_nodelay(true)
             .connect_timeout(times.election_max)
@@ -134,28 +135,31 @@ impl From<v1::StoreMark> for StoreMark {
 }
 
 impl Links {
-    /// A peer says how far it has seen our store; fails this member for ever if that cannot be.
+    /// Checks the mark that a peer has seen from the local store, and fails this member permanently
+    /// if it proves a rollback.
     ///
     /// # Errors
-    /// The sentence with which it failed.
+    ///
+    /// The failure message.
     pub fn check_own_mark(&self, peer: u64, seen: StoreMark) -> Result<(), String> {
         if !seen.contradicts(self.store.opened_at(), self.store.mark())
             || mutants::is_on(Mutant::StorePutBackGoesOn)
         {
             return Ok(());
         }
-        let why = format!(
-            "the Raft store of this member was rolled back: node {peer} has seen {seen:?}, the \
-             store shows {:?}; it must not vote again under id {}. Move the raft directory aside, \
-             start clusterd again, and run `clusterctl members replace` for this member",
+        let cause = format!(
+            "the Raft store of this member was rolled back: node {peer} has seen {seen}, but \
+             the store is at {}. This member must not vote again as node {}. Move the raft \
+             directory aside, restart clusterd, and run `clusterctl members replace` for \
+             this member",
             self.store.mark(),
             self.identity.node_id
         );
-        self.failure.fail(&why);
-        Err(why)
+        self.failure.fail(&cause);
+        Err(cause)
     }
 
-    /// What shows `target` that we know the secret.
+    /// The authentication proof for a call to `target`.
     fn proof(&self, target: u64, method: Method) -> String {
         self.secret.proof(&Call {
             cluster_id: &self.identity.cluster_id,
@@ -173,7 +177,7 @@ impl Links {
     }
 }
 
-/// The factory openraft asks for clients.
+/// openraft's factory for peer clients.
 pub struct Network {
     /// Shared by all clients.
     pub links: Arc<Links>,
@@ -187,7 +191,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// The client of one peer.
+/// The client for one peer.
 #[derive(Clone)]
 pub struct Peer {
     links: Arc<Links>,
@@ -197,7 +201,7 @@ pub struct Peer {
     late: Arc<Mutex<Option<Sent>>>,
 }
 
-/// Entries sent under a vote.
+/// Identifies a range of entries sent under a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Sent {
     vote: Vote,
@@ -217,21 +221,21 @@ impl Sent {
     }
 }
 
-/// Which call of the service.
+/// A Raft RPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     /// Entries or a heartbeat.
     AppendEntries,
-    /// The same, over the call that carries many.
+    /// Entries or a heartbeat, sent over the append stream.
     AppendStream,
-    /// A request for a vote.
+    /// A vote request.
     Vote,
-    /// A piece of a snapshot.
+    /// A snapshot chunk.
     InstallSnapshot,
 }
 
 impl Method {
-    /// Its name on the wire.
+    /// The method name on the wire.
     pub fn name(self) -> &'static str {
         match self {
             Method::AppendEntries => "AppendEntries",
@@ -250,16 +254,16 @@ impl Method {
     }
 }
 
-/// Why a call failed, in the library's words.
+/// openraft's error type for a failed RPC.
 pub type CallError<E> = RPCError<u64, PeerNode, RaftError<u64, E>>;
 
 impl Peer {
-    /// A client of `target`; connects when first used.
+    /// Creates a client for `target` that connects on first use.
     pub fn new(links: Arc<Links>, target: u64, node: &PeerNode) -> Peer {
         let channel = links
             .channels
             .to(&node.address, links.tls.as_ref(), &links.times)
-            .map_err(|error| format!("cannot reach {node}: {error}"));
+            .map_err(|error| format!("could not create a channel to {node}: {error}"));
         let stream = channel.clone().map(|channel| {
             let proof = links.proof(target, Method::AppendStream);
             links
@@ -275,11 +279,11 @@ impl Peer {
         }
     }
 
-    /// Sends entries or a heartbeat, and hears the answer even when the library no longer waits.
+    /// Sends entries or a heartbeat, and processes the reply even if openraft has stopped waiting.
     ///
-    /// The library gives every append one heartbeat interval. On a busy host answers come later
-    /// than that; they still prove that this leader is heard, and that the entries arrived. Without
-    /// this a leader would go silent, or send the same entries for ever, because of load alone.
+    /// openraft allows each append one heartbeat interval, which a busy host can exceed. A late
+    /// reply still proves that the peer accepts this leader and has the entries. Otherwise load
+    /// alone could make a leader suspend its heartbeats, or resend the same entries forever.
     pub fn append(
         &self,
         message: AppendEntriesRequest<TypeConfig>,
@@ -293,13 +297,14 @@ impl Peer {
             if let Ok(answer) = &answer {
                 peer.heard(&message, answer, sent_at);
             }
-            // Nobody waits any more: what it proves is noted.
+            // The caller may have stopped waiting; the reply is already recorded.
             drop(sender.send(answer));
         });
         receiver
     }
 
-    /// Says that `vote` still leads, and wants no answer. False: this peer may not understand that.
+    /// Sends a heartbeat that needs no reply. Returns false if it could not be sent, for example to
+    /// a peer without stream support.
     pub fn greet(&self, vote: Vote) -> bool {
         if !self
             .links
@@ -332,10 +337,10 @@ impl Peer {
         }
     }
 
-    /// Whether exactly these entries, under this vote, are known to be on the target's disk.
+    /// Whether the peer has already acknowledged exactly these entries under this vote.
     fn is_known_there(&self, message: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
-        late.is_some() && *late == Sent::of(message)
+        let acknowledged = self.late.lock().unwrap_or_else(PoisonError::into_inner);
+        acknowledged.is_some() && *acknowledged == Sent::of(message)
     }
 
     async fn call<Q, A, E>(
@@ -367,7 +372,7 @@ impl Peer {
         if let Some(seen) = reply.seen {
             self.links
                 .check_own_mark(self.target, seen.into())
-                .map_err(|why| unreachable(&io::Error::other(why)))?;
+                .map_err(|cause| unreachable(&io::Error::other(cause)))?;
         }
         if let Some(mark) = reply.mark {
             self.links.seen.note(self.target, mark.into());
@@ -376,13 +381,13 @@ impl Peer {
             .map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
-    /// Whether the peer answers at all. Everybody refuses a vote of term 0 to a store that ends nowhere,
-    /// and nothing changes there by it.
+    /// Whether the peer responds. The probe is a vote request for term 0 with an empty log, which
+    /// every node rejects without changing state.
     pub async fn answers(&self, limit: Duration) -> bool {
         let own = self.links.identity.node_id;
-        let nothing = VoteRequest::new(Vote::new(0, own), None);
+        let probe = VoteRequest::new(Vote::new(0, own), None);
         let answer: Result<VoteResponse<u64>, CallError<openraft::error::Infallible>> =
-            self.call(Method::Vote, &nothing, limit).await;
+            self.call(Method::Vote, &probe, limit).await;
         answer.is_ok()
     }
 
@@ -431,7 +436,8 @@ impl Peer {
     }
 }
 
-/// `Unreachable` makes openraft wait for [`Peer::backoff`]; a `NetworkError` it would repeat at once.
+/// `Unreachable` makes openraft wait for [`Peer::backoff`], whereas it retries a `NetworkError`
+/// immediately.
 fn unreachable<E: std::error::Error>(error: &(impl std::error::Error + 'static)) -> CallError<E> {
     RPCError::Unreachable(Unreachable::new(error))
 }
@@ -444,7 +450,7 @@ impl RaftNetwork<TypeConfig> for Peer {
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, PeerNode, RaftError<u64>>> {
         if !self.links.silence.may_send(Instant::now()) {
             return Err(unreachable(&io::Error::other(
-                "silent: a quorum has not answered lately",
+                "not sending: the Raft leader has lost its quorum",
             )));
         }
         if self.is_known_there(&message) {
@@ -467,7 +473,7 @@ impl RaftNetwork<TypeConfig> for Peer {
     > {
         if !self.links.silence.may_send(Instant::now()) {
             return Err(unreachable(&io::Error::other(
-                "silent: a quorum has not answered lately",
+                "not sending: the Raft leader has lost its quorum",
             )));
         }
         let answer: Result<InstallSnapshotResponse<u64>, InstallSnapshotError> = self
@@ -487,7 +493,7 @@ impl RaftNetwork<TypeConfig> for Peer {
     }
 
     fn backoff(&self) -> Backoff {
-        // The library's 500 ms is longer than a whole election of the `fast` preset.
+        // openraft's default of 500 ms is longer than a whole election with the `fast` preset.
         Backoff::new(std::iter::repeat(self.links.times.heartbeat))
     }
 }

@@ -1,6 +1,5 @@
-//! The heartbeat of this folder: one task that, every few milliseconds, lets the granter's time
-//! pass, notices a new vote, makes a leader ready, silences one without a quorum, and allows
-//! elections some time after a start.
+//! The periodic Raft task. It advances the lease granter's clock, tracks vote changes, makes a new
+//! leader ready, sends or suspends heartbeats, and enables elections after startup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +18,19 @@ use super::reach::Reach;
 use super::silence::Turn;
 use super::store::Shared;
 
-/// How often the pulse of a leader turns that is not ready, or is silent.
+/// The tick interval of a leader that is not ready or has suspended heartbeats.
 const TICK: Duration = Duration::from_millis(50);
-/// How often that of any other leader turns at least.
+/// The maximum tick interval of a ready leader.
 const READY_TICK: Duration = Duration::from_millis(130);
-/// How often that of another member turns: no time counts there, and a new vote wakes it.
+/// The tick interval of a follower. It has no lease clock to advance, and a vote change wakes it.
 const IDLE_TICK: Duration = Duration::from_millis(500);
 
-/// The task's own memory.
+/// The state of the periodic task.
 pub(super) struct Pulse {
     shared: Arc<Shared>,
-    /// Boot id and random number of this process, written into the entries that make it ready.
+    /// The boot id and a random number, which identify this process in its no-op entries.
     start: String,
-    /// Elections are off until then; the library forgets its timers over a restart.
+    /// Elections are disabled until this time, because openraft forgets its timers on restart.
     elect_from: Option<Instant>,
     becoming_ready: Option<(LeaderVote, JoinHandle<()>)>,
     reach: Reach,
@@ -52,14 +51,14 @@ impl Pulse {
 
     pub async fn run(mut self) {
         let mut next = Instant::now() + TICK;
-        let mut places = self.shared.raft.server_metrics();
+        let mut server_metrics = self.shared.raft.server_metrics();
         let mut is_running = true;
         while is_running {
-            // A change of place in Raft or a committed entry of ours need not wait for the tick.
+            // A role change or a committed no-op is handled without waiting for the next tick.
             tokio::select! {
                 () = sleep_until(next) => {}
                 () = self.shared.wake.notified() => {}
-                changed = places.changed() => is_running = changed.is_ok(),
+                changed = server_metrics.changed() => is_running = changed.is_ok(),
             }
             next = self.turn().await;
         }
@@ -74,14 +73,14 @@ impl Pulse {
             .as_ref()
             .err()
             .map(ToString::to_string);
-        if let Some(why) = stopped {
+        if let Some(cause) = stopped {
             self.shared
                 .failure
-                .fail(&format!("Raft has stopped: {why}"));
+                .fail(&format!("Raft has stopped: {cause}"));
         }
     }
 
-    /// One turn; when the next is due.
+    /// Runs one tick and returns when the next is due.
     async fn turn(&mut self) -> Instant {
         self.fail_if_stopped();
         let now = Instant::now();
@@ -114,10 +113,10 @@ impl Pulse {
             .await;
         role.is_silent = self.shared.silence.is_silent();
         let is_voter = role.is_voter;
-        let pace = match leading {
+        let interval = match leading {
             Some(_) if !role.is_silent => {
-                let rest = self.beat(now).await;
-                rest.min(if role.is_ready { READY_TICK } else { TICK })
+                let until_due = self.beat(now).await;
+                until_due.min(if role.is_ready { READY_TICK } else { TICK })
             }
             Some(_) | None => TICK,
         };
@@ -134,35 +133,35 @@ impl Pulse {
         if leading.is_some() {
             self.reach.settle(&self.shared, now);
             if !is_voter {
-                // A leader that was taken out of the group steps back with the library's next tick.
+                // A leader that was removed from the group steps down on openraft's next tick.
                 self.shared.raft.runtime_config().tick(true);
             }
         }
         if leading.is_some() || self.elect_from.is_some() {
-            return now + pace;
+            return now + interval;
         }
         coalesced::after(self.mind_reach(now).await)
     }
 
-    /// A member that hears no leader may call an election only while others answer it.
+    /// Runs the pre-vote check and returns the time until the next tick.
     async fn mind_reach(&mut self, now: Instant) -> Duration {
-        let heard = self.shared.heard_leader.borrow().unwrap_or(self.started);
-        let turn = self.reach.turn(&self.shared, heard, IDLE_TICK, now);
-        let silent_for = turn.await;
+        let last_contact = self.shared.heard_leader.borrow().unwrap_or(self.started);
+        let step = self.reach.turn(&self.shared, last_contact, IDLE_TICK, now);
+        let silent_for = step.await;
         let until_silent = self.shared.times.election_max.saturating_sub(silent_for);
         until_silent.clamp(TICK, IDLE_TICK)
     }
 
-    /// From here on it is a matter of whom it reaches.
+    /// Ends the startup delay, after which the pre-vote check controls elections.
     fn allow_elections(&mut self, now: Instant) {
         let Some(from) = self.elect_from else { return };
-        let has_heard = self.shared.heard_leader.borrow().is_some();
-        if has_heard || now >= from {
+        let has_leader_contact = self.shared.heard_leader.borrow().is_some();
+        if has_leader_contact || now >= from {
             self.elect_from = None;
         }
     }
 
-    /// Commits an entry of this process under `vote`; one attempt at a time.
+    /// Commits a no-op entry from this process under `vote`, one attempt at a time.
     fn become_ready(&mut self, vote: LeaderVote) {
         if let Some((under, attempt)) = &self.becoming_ready
             && *under == vote
@@ -179,7 +178,7 @@ impl Pulse {
             let limit = shared.times.election();
             match shared.write(command, limit).await {
                 Ok((log_id, _)) => {
-                    // The entry's own leader id is the proof under which vote it was written.
+                    // The entry's leader id proves which vote it was written under.
                     let leader = log_id.leader_id;
                     let written_under = LeaderVote {
                         term: leader.term,
@@ -191,7 +190,7 @@ impl Pulse {
                     shared.wake.notify_one();
                 }
                 Err(error) => {
-                    tracing::debug!(%error, term = vote.term, "not ready yet");
+                    tracing::debug!(%error, term = vote.term, "new Raft leader could not commit its first entry yet");
                     tokio::time::sleep(shared.times.heartbeat).await;
                 }
             }
@@ -201,35 +200,36 @@ impl Pulse {
         }
     }
 
-    /// Sends a heartbeat if one is due; for how long none is.
+    /// Sends a heartbeat if one is due, and returns the time until the next.
     async fn beat(&self, now: Instant) -> Duration {
         let interval = self.shared.times.heartbeat * 3 / 2;
-        let rest = self.shared.beat.rest(interval, now);
-        if !rest.is_zero() {
-            return rest;
+        let until_due = self.shared.beat.rest(interval, now);
+        if !until_due.is_zero() {
+            return until_due;
         }
         self.shared.send_due_heartbeat(now).await;
         interval
     }
 
     async fn mind_silence(&self, is_leading: bool, age: Option<Duration>, now: Instant) {
-        let turn = if is_leading {
+        let action = if is_leading {
             let vote = self.shared.raft.metrics().borrow().vote;
             self.shared.silence.lead(vote, age, now)
         } else {
             self.shared.silence.follow()
         };
-        match turn {
+        match action {
             Turn::Keep => {}
             Turn::GoSilent => {
                 tracing::warn!(
                     reason = "no-quorum",
                     age_ms = age.map_or(0, |age| age.as_millis()),
-                    "leader goes silent so that others can elect"
+                    "Raft leader lost its quorum; suspending heartbeats so that another \
+                     leader can be elected"
                 );
             }
             Turn::OpenWindow => self.shared.send_heartbeat().await,
-            Turn::Speak => tracing::info!("heartbeats again"),
+            Turn::Speak => tracing::info!("Raft heartbeats are no longer suspended"),
         }
     }
 }

@@ -1,13 +1,14 @@
-//! Whether this member may call an election: only while a quorum of the voters answers it.
+//! A substitute for Raft pre-vote: a member may start an election only while a quorum of voters
+//! responds.
 //!
-//! The library has no pre-vote: a member that is cut off would call one election after the other, each
-//! under a higher term, and depose a healthy leader when it is back. So elections are off while a leader
-//! is heard. A member that hears none asks the voters before its own election timeout is over, and calls
-//! nobody as long as fewer than a quorum answer. The question is a vote request of term 0: everybody
-//! refuses it, and it changes nothing there.
+//! openraft has no pre-vote, so a partitioned member would keep raising its term and depose a
+//! healthy leader when it returns. Elections are therefore disabled while a leader is in contact. A
+//! member without one probes the voters before its election timeout ends, and enables elections
+//! only if a quorum responds. The probe is a vote request for term 0, which every node rejects
+//! without changing state.
 //!
-//! A process that was stopped finds every timeout over when it goes on, and would call an election before
-//! it has read what the leader sent meanwhile: it listens for one election timeout first.
+//! A process that resumes after being suspended finds all its timeouts expired. It waits one
+//! election timeout first, to read what the leader sent in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,66 +21,68 @@ use super::network::{Links, Peer};
 use super::store::Shared;
 use super::types::PeerNode;
 
-/// Without a leader for so many election timeouts, although a quorum answers, members come in each other's way: one whose
-/// log is short calls an election that it cannot win, and deposes whoever was elected just before, again and again, when their
-/// timeouts differ after a change of preset. From then on each rests by turns.
+/// After this many election timeouts with a quorum but no leader, members back off at random.
+///
+/// When timeouts differ after a preset change, a member with a short log can repeatedly start
+/// elections that it cannot win, deposing each new leader.
 const STUCK: u32 = 8;
-/// One turn of it, in election timeouts, at most.
+/// The maximum length of one backoff period, in election timeouts.
 const LONGEST_REST: u32 = 5;
 
-/// What a follower remembers between turns.
+/// A follower's pre-vote state.
 #[derive(Default)]
 pub(super) struct Reach {
     round: Option<Round>,
     next_round: Option<Instant>,
     elections: Option<Elections>,
     last_turn: Option<Instant>,
-    /// When it went on after it had been stopped.
+    /// When the process resumed after being suspended.
     resumed: Option<Instant>,
-    /// Since when a quorum answers, and nobody leads all the same.
+    /// Since when a quorum has responded without a leader being elected.
     reached_since: Option<Instant>,
-    /// Until when this member rests, or does not.
+    /// The end of the current backoff period, and whether this member abstains during it.
     rest: Option<(Instant, bool)>,
 }
 
-/// Whether elections are on, and why.
+/// Whether elections are enabled, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Elections {
-    /// Off: a leader is heard, was heard just now, or is this member.
+    /// Disabled: a leader is in contact, or this member is the leader.
     Needless,
-    /// On: a quorum answered since the leader was heard last.
+    /// Enabled: a quorum has responded since the last contact with a leader.
     Allowed,
-    /// Off for a moment: others may be faster.
+    /// Disabled briefly, to let another member win.
     Resting,
-    /// Off: fewer than a quorum answer.
+    /// Disabled: no quorum responds.
     CutOff,
 }
 
-/// One question to all voters.
+/// A probe of all voters in progress.
 struct Round {
     begun: Instant,
     task: JoinHandle<bool>,
 }
 
 impl Reach {
-    /// One turn of a member that does not lead and may vote; `heard` is when it last heard a leader,
-    /// `pace` the longest time between two turns. For how long it has been without a leader.
+    /// Runs one tick on a follower and returns how long it has been without a leader.
+    /// `last_contact` is the last message from a leader, and `max_interval` the longest time
+    /// between ticks.
     pub async fn turn(
         &mut self,
         shared: &Arc<Shared>,
-        heard: Instant,
-        pace: Duration,
+        last_contact: Instant,
+        max_interval: Duration,
         now: Instant,
     ) -> Duration {
         let times = shared.times;
-        let since_turn = self
+        let since_tick = self
             .last_turn
             .replace(now)
             .map_or(Duration::ZERO, |last| now.saturating_duration_since(last));
-        if since_turn > pace + times.election_max {
+        if since_tick > max_interval + times.election_max {
             self.resumed = Some(now);
         }
-        let silent_since = self.resumed.map_or(heard, |resumed| resumed.max(heard));
+        let silent_since = self.resumed.map_or(last_contact, |resumed| resumed.max(last_contact));
         let silent_for = now.saturating_duration_since(silent_since);
         if silent_for < times.election_max {
             self.settle(shared, now);
@@ -87,7 +90,7 @@ impl Reach {
         }
         match self.round.take() {
             Some(round) if round.task.is_finished() => {
-                // A round that was given up has reached nobody.
+                // An aborted probe counts as failed.
                 let wanted = match round.task.await.unwrap_or(false) {
                     true => self.reached(times.election_max, now),
                     false => Elections::CutOff,
@@ -96,7 +99,8 @@ impl Reach {
                 self.next_round = Some(now + times.election_min);
             }
             Some(round) => {
-                // Not known is no: an election may come at any moment now.
+                // Treat a slow probe as failed, because the election timeout may fire at any time
+                // now.
                 if now.saturating_duration_since(round.begun) >= times.election_min / 2 {
                     self.set(shared, Elections::CutOff);
                 }
@@ -110,26 +114,26 @@ impl Reach {
         silent_for
     }
 
-    /// A quorum answers.
+    /// The election state while a quorum responds.
     fn reached(&mut self, timeout: Duration, now: Instant) -> Elections {
         let since = *self.reached_since.get_or_insert(now);
         if now.saturating_duration_since(since) < timeout * STUCK {
             return Elections::Allowed;
         }
-        let (_, rests) = match self.rest {
-            Some((until, rests)) if now < until => (until, rests),
+        let (_, abstains) = match self.rest {
+            Some((until, abstains)) if now < until => (until, abstains),
             Some(_) | None => {
                 let length = timeout * (1 + rand::random::<u32>() % LONGEST_REST);
                 *self.rest.insert((now + length, rand::random()))
             }
         };
-        match rests {
+        match abstains {
             true => Elections::Resting,
             false => Elections::Allowed,
         }
     }
 
-    /// A leader is heard, or this member leads: whatever was asked does not matter.
+    /// Disables elections and discards any probe, because there is a leader.
     pub fn settle(&mut self, shared: &Shared, now: Instant) {
         if let Some(round) = self.round.take() {
             round.task.abort();
@@ -150,16 +154,16 @@ impl Reach {
             (self.reached_since, self.rest) = (None, None);
             tracing::warn!(
                 reason = "no-quorum",
-                "fewer voters answer than a quorum: no election is called"
+                "cannot reach a quorum of Raft voters; not starting an election"
             );
         } else if before == Some(Elections::CutOff) {
-            tracing::info!("voters answer again: elections may be called");
+            tracing::info!("a quorum of Raft voters is reachable again; elections are enabled");
         }
         let is_on = wanted == Elections::Allowed;
-        let library = shared.raft.runtime_config();
-        library.elect(is_on);
-        // Otherwise its tick only costs.
-        library.tick(is_on);
+        let runtime_config = shared.raft.runtime_config();
+        runtime_config.elect(is_on);
+        // openraft's tick is needed only for elections.
+        runtime_config.tick(is_on);
     }
 }
 
@@ -178,14 +182,15 @@ fn begin(shared: &Arc<Shared>, now: Instant) -> Round {
         task: tokio::spawn(async move {
             let links = Arc::clone(&shared.links);
             let reached = ask(links, voters, configurations, limit).await;
-            // The answer need not wait for the next turn.
+            // Handle the result without waiting for the next tick.
             shared.wake.notify_one();
             reached
         }),
     }
 }
 
-/// Asks all voters at once; ends as soon as a quorum of every configuration has answered.
+/// Probes all voters concurrently, and returns as soon as a quorum of every configuration has
+/// responded.
 async fn ask(
     links: Arc<Links>,
     voters: BTreeMap<u64, PeerNode>,
@@ -194,13 +199,13 @@ async fn ask(
 ) -> bool {
     let own = links.identity.node_id;
     let mut answered = BTreeSet::from([own]);
-    let mut asked = JoinSet::new();
+    let mut probes = JoinSet::new();
     for (voter, node) in voters.into_iter().filter(|(voter, _)| *voter != own) {
         let peer = Peer::new(Arc::clone(&links), voter, &node);
-        asked.spawn(async move { peer.answers(limit).await.then_some(voter) });
+        probes.spawn(async move { peer.answers(limit).await.then_some(voter) });
     }
     while !is_quorum(&answered, &configurations) {
-        match asked.join_next().await {
+        match probes.join_next().await {
             Some(Ok(Some(voter))) => {
                 answered.insert(voter);
             }
@@ -223,9 +228,9 @@ mod tests {
 
     #[test]
     fn a_member_that_stays_without_a_leader_rests_by_turns() {
-        let (mut reach, begin) = (Reach::default(), Instant::now());
+        let (mut pre_vote, begin) = (Reach::default(), Instant::now());
         let timeout = Duration::from_millis(100);
-        let mut seen = |ms| reach.reached(timeout, begin + Duration::from_millis(ms));
+        let mut seen = |ms| pre_vote.reached(timeout, begin + Duration::from_millis(ms));
         assert!((0..8).all(|at| seen(at * 100) == Elections::Allowed));
         let later: Vec<Elections> = (8..2_000).map(|at| seen(at * 100)).collect();
         for either in [Elections::Allowed, Elections::Resting] {

@@ -1,12 +1,15 @@
-//! The one thing the Raft store needs of a storage engine: write a batch so that all of it or
-//! nothing survives, and read everything back. Sled is the engine; this trait is the way out of it.
+//! The storage engine interface of the Raft log, and its sled implementation: atomic durable
+//! batches and a full scan.
 //!
-//! Four surprises. When the disk is full sled does not fail, it waits for ever; so room is checked
-//! before every batch, and the log store watches the clock. Sled's `flush()` alone loses acknowledged data at
-//! a power cut (it neither commits the file's size nor flushes the drive); `fdatasync` on its file afterwards
-//! is what makes it true. Killed while it writes a snapshot of its page table, it takes the half for a whole
-//! one at the next start and calls the store corrupt; so unfinished ones are removed before. And when it is
-//! closed its threads may hold the file for a moment longer.
+//! The implementation works around four properties of sled:
+//!
+//! - On a full disk it blocks forever. Free space is therefore checked before every batch, and the
+//!   log store has a watchdog.
+//! - `flush()` alone loses acknowledged data on power failure, because it neither commits the file
+//!   size nor flushes the drive. It must be followed by `fdatasync`.
+//! - If it is killed while writing a page table snapshot, it reads the partial file at the next
+//!   start and reports corruption. Such files are removed first.
+//! - Its threads may hold the file lock briefly after it is closed.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -20,7 +23,7 @@ use clusterd_guard::mutants::{self, Mutant};
 use super::durable;
 use super::reserve::{Free, Reserve};
 
-/// One change of a batch; the last one for a key counts.
+/// One change in a batch. The last change to a key wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Sets a key.
@@ -38,31 +41,31 @@ impl Change {
     }
 }
 
-/// Where records live.
+/// A key-value storage engine.
 pub trait Records: Send + 'static {
-    /// Every key and value, in order of keys.
+    /// All keys and values, in key order.
     fn load(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>>;
 
-    /// Writes a batch: when it returns, all of it is on disk.
+    /// Writes a batch atomically and durably.
     fn write(&mut self, changes: Vec<Change>) -> io::Result<()>;
 
-    /// Removes keys nobody will ask for again; need not be on disk when it returns.
+    /// Deletes obsolete keys, without waiting for durability.
     fn forget(&mut self, keys: Vec<Vec<u8>>) -> io::Result<()>;
 }
 
-/// Records in a sled database of their own.
+/// A storage engine backed by a dedicated sled database.
 pub struct SledRecords {
-    // Closed before the file: fields are dropped in this order.
+    // Must be declared before `file`, so that it is dropped first.
     database: sled::Db,
     file: Held,
     directory: PathBuf,
 }
 
-/// Sled's file, opened once more; dropped, it waits until sled has let go of it.
+/// A second handle to sled's data file. Dropping it waits until sled has released its lock.
 struct Held(File);
 
-/// How often it is looked whether sled's threads have let go of a closed database; whoever opens it next
-/// waits as well.
+/// How many times to poll for sled's threads to release a closed database. The next opener also
+/// waits.
 const LOOKS: u32 = 5000;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(1);
 
@@ -71,7 +74,7 @@ impl Held {
         File::open(path).map(Held)
     }
 
-    /// Nobody else has the database open now.
+    /// Whether the database file is unlocked.
     fn is_free(&self) -> io::Result<bool> {
         match self.0.try_lock() {
             Ok(()) => self.0.unlock().map(|()| true),
@@ -92,18 +95,18 @@ impl Drop for Held {
     }
 }
 
-/// Least room on the file system, in bytes, besides twice the batch: sled writes in segments of
-/// half a megabyte and may need several for one batch.
+/// The minimum free space in bytes, in addition to twice the batch size. sled writes 512 KiB
+/// segments and may need several for one batch.
 pub(super) const ROOM: u64 = 4 * 1024 * 1024;
 
-/// Memory sled may use for its cache, in bytes. The log itself is kept in memory by the log store,
-/// so sled is read only once, when it is opened.
+/// sled's cache size in bytes. It can be small, because the log store keeps the log in memory and
+/// reads sled only on open.
 const CACHE: u64 = 1024 * 1024;
 
 impl SledRecords {
-    /// Opens or makes the database in `directory`.
+    /// Opens or creates the database in `directory`.
     ///
-    /// Runs in a thread of its own: sled panics on some damaged files.
+    /// This runs in a separate thread, because sled panics on some damaged files.
     pub fn open(directory: &Path) -> io::Result<SledRecords> {
         let directory = directory.to_owned();
         let is_new = !directory.join("db").exists();
@@ -135,18 +138,18 @@ fn open_database(directory: &Path, is_new: bool) -> io::Result<SledRecords> {
     })
 }
 
-/// Removes snapshots that a killed process had not finished: `snap.N.generating`. The one before is removed
-/// after the new one has its name, and the log is the truth in any case.
+/// Removes the `snap.N.generating` files of a killed process. This is safe: sled deletes the
+/// previous snapshot only after renaming the new one, and its log is authoritative.
 fn sweep_drafts(directory: &Path, file: &Held) -> io::Result<()> {
     if !file.is_free()? {
-        // Whoever has it open may be writing one.
+        // Another process has the database open and may be writing one.
         return Ok(());
     }
     for item in fs::read_dir(directory)? {
         let path = item?.path();
-        if path.extension().is_some_and(|it| it == "generating") {
+        if path.extension().is_some_and(|extension| extension == "generating") {
             fs::remove_file(&path)?;
-            tracing::info!(path = %path.display(), "an unfinished snapshot of the engine is removed");
+            tracing::info!(path = %path.display(), "removed incomplete sled snapshot from the Raft store");
         }
     }
     Ok(())
@@ -162,24 +165,24 @@ fn sled_at(directory: &Path) -> io::Result<sled::Db> {
         .map_err(io::Error::from)
 }
 
-/// Makes an empty database beside its place and moves it there when it is whole and on disk.
+/// Creates an empty database in a temporary directory and renames it into place once it is durable.
 ///
-/// Sled writes its files piece by piece and refuses what a kill in between leaves: a member killed
-/// in its very first second would have to be replaced.
+/// sled creates its files in several steps and rejects a partial set, so a member killed during its
+/// first start would otherwise have to be replaced.
 fn make_database(directory: &Path) -> io::Result<()> {
-    let draft = directory.with_extension("new");
-    match fs::remove_dir_all(&draft) {
+    let temporary = directory.with_extension("new");
+    match fs::remove_dir_all(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    durable::create_dir(&draft)?;
-    let database = sled_at(&draft)?;
-    let file = Held::open(&draft.join("db"))?;
+    durable::create_dir(&temporary)?;
+    let database = sled_at(&temporary)?;
+    let file = Held::open(&temporary.join("db"))?;
     database.flush().map_err(io::Error::from)?;
     drop(database);
     drop(file);
-    durable::sync_tree(&draft)?;
-    fs::rename(&draft, directory)?;
+    durable::sync_tree(&temporary)?;
+    fs::rename(&temporary, directory)?;
     durable::sync_parent(directory)
 }
 
@@ -196,7 +199,7 @@ fn need_room(path: &Path, bytes: usize) -> io::Result<()> {
     Err(io::Error::new(
         io::ErrorKind::StorageFull,
         format!(
-            "the disk is full: {} has {left} bytes left, {need} are needed",
+            "the disk is full: {} has {left} bytes free, but {need} are needed",
             path.display()
         ),
     ))

@@ -92,9 +92,9 @@ impl Reserve {
         if !self.directory.is_dir() {
             fs::create_dir(&self.directory)?;
         }
-        let is_whole =
+        let is_complete =
             |file: &Path| fs::metadata(file).is_ok_and(|found| found.len() == FILE_BYTES as u64);
-        let missing: Vec<PathBuf> = self.files().filter(|file| !is_whole(file)).collect();
+        let missing: Vec<PathBuf> = self.files().filter(|file| !is_complete(file)).collect();
         let bytes = super::records::ROOM + ((missing.len() + 1) * FILE_BYTES) as u64;
         let inodes = 2 * MIN_INODES + missing.len() as u64;
         let free = Free::of(&self.directory)?;

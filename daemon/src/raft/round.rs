@@ -1,9 +1,8 @@
-//! One round of messages to the voters, begun when it is asked for: does a quorum still know this
-//! process as its leader?
+//! Confirms leadership with an on-demand round of heartbeats to the voters.
 //!
-//! The library has such a round, but gives every voter one heartbeat interval, which a busy host
-//! misses now and then; a renewal can wait longer than that. Otherwise it is the same: an empty
-//! append under the leader's vote, and every answer that is not a higher vote counts.
+//! openraft's equivalent allows each voter only one heartbeat interval, which a busy host sometimes
+//! exceeds, while a lease renewal can wait longer. The protocol is the same: an empty append under
+//! the leader's vote, where any reply other than a higher vote counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +19,7 @@ use super::network::Peer;
 use super::store::{Shared, leader_vote};
 use super::types::{PeerNode, Vote, nothing_new};
 
-/// What the library's core knew when the round began.
+/// The state of the Raft core at the start of the round.
 struct Ground {
     vote: Vote,
     committed: u64,
@@ -29,37 +28,40 @@ struct Ground {
 }
 
 impl Ground {
-    fn is_quorum(&self, heard: &BTreeSet<u64>) -> bool {
+    fn is_quorum(&self, acknowledged: &BTreeSet<u64>) -> bool {
         self.configurations
             .iter()
-            .all(|voters| voters.intersection(heard).count() * 2 > voters.len())
+            .all(|voters| voters.intersection(acknowledged).count() * 2 > voters.len())
     }
 }
 
 impl Shared {
-    /// The round. `Ok` means: begun after the call, a quorum answered under the returned vote, it is
-    /// still the vote, this leader is ready under it, and what was committed before is applied here.
+    /// Runs the round. `Ok` guarantees that a quorum acknowledged the returned vote after this call
+    /// began, that the vote is still current and this leader ready under it, and that all entries
+    /// committed before the call are applied locally.
     ///
     /// # Errors
-    /// Never `NotGranted`.
+    ///
+    /// [`RenewRefused`], never `NotGranted`.
     pub async fn confirm(&self) -> Result<LeaderVote, RenewRefused> {
-        if let Some(why) = self.failure.why() {
-            return Err(RenewRefused::Stopped(why));
+        if let Some(cause) = self.failure.why() {
+            return Err(RenewRefused::Stopped(cause));
         }
-        let ground = self.ground().await?;
-        let vote = self.own(&ground.vote)?;
+        let core_state = self.ground().await?;
+        let vote = self.own(&core_state.vote)?;
         if !self.machine.lock().granter.is_ready(vote) {
             return Err(RenewRefused::NotReady);
         }
-        if self.silence.is_silent() || !self.is_heard(&ground).await {
+        if self.silence.is_silent() || !self.is_heard(&core_state).await {
             return Err(RenewRefused::NoQuorum);
         }
-        // Ready: everything of earlier votes is applied. What this vote committed is at hand.
+        // Being ready implies that entries from earlier votes are applied. Wait for those committed
+        // under this one.
         let mut applied = self.machine.watch();
         let limit = self.times.election_min;
         tokio::time::timeout(
             limit,
-            applied.wait_for(|applied| applied.index >= ground.committed),
+            applied.wait_for(|applied| applied.index >= core_state.committed),
         )
         .await
         .map_err(|_elapsed| RenewRefused::NotReady)?
@@ -89,7 +91,7 @@ impl Shared {
             .map_err(|fatal| RenewRefused::Stopped(fatal.to_string()))
     }
 
-    /// The vote, when this process leads under it.
+    /// The vote, if this process is the leader under it.
     fn own(&self, vote: &Vote) -> Result<LeaderVote, RenewRefused> {
         leader_vote(vote)
             .filter(|vote| vote.node == self.identity.node_id)
@@ -99,31 +101,31 @@ impl Shared {
             })
     }
 
-    async fn is_heard(&self, ground: &Ground) -> bool {
+    async fn is_heard(&self, core_state: &Ground) -> bool {
         if mutants::is_on(Mutant::RenewsWithoutQuorum) {
             return true;
         }
         let own = self.identity.node_id;
         self.beat.begins(Instant::now());
-        // It need not wake for a heartbeat that is not due any more.
+        // Let the ticker postpone its next heartbeat.
         self.wake.notify_one();
-        let mut heard = BTreeSet::from([own]);
-        let voters: BTreeSet<u64> = ground.configurations.iter().flatten().copied().collect();
+        let mut acknowledged = BTreeSet::from([own]);
+        let voters: BTreeSet<u64> = core_state.configurations.iter().flatten().copied().collect();
         let mut answers: FuturesUnordered<_> = voters
             .iter()
             .filter(|voter| **voter != own)
-            .filter_map(|voter| ground.nodes.get(voter).map(|node| (*voter, node)))
+            .filter_map(|voter| core_state.nodes.get(voter).map(|node| (*voter, node)))
             .map(|(voter, node)| {
                 let peer = Peer::new(Arc::clone(&self.links), voter, node);
-                let answer = peer.append(nothing_new(ground.vote));
+                let answer = peer.append(nothing_new(core_state.vote));
                 async move { (voter, answer.await) }
             })
             .collect();
-        while !ground.is_quorum(&heard) {
+        while !core_state.is_quorum(&acknowledged) {
             match answers.next().await {
                 None => return false,
                 Some((_, Ok(Ok(AppendEntriesResponse::HigherVote(_))))) => return false,
-                Some((voter, Ok(Ok(_)))) => drop(heard.insert(voter)),
+                Some((voter, Ok(Ok(_)))) => drop(acknowledged.insert(voter)),
                 Some((_, Ok(Err(_)) | Err(_))) => {}
             }
         }

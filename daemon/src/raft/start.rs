@@ -1,4 +1,4 @@
-//! From an options struct to a running [`ClusterStore`]: open, find an identity, start the library.
+//! Starts the [`ClusterStore`]: opens the storage, obtains an identity and starts openraft.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,67 +31,69 @@ use super::store_open::StoreError;
 use super::stream::AppendStreams;
 use super::types::{Identity, PeerNode, Raft};
 
-/// A snapshot after this many entries. Source: the state is small; this keeps start-up short.
+/// The number of entries between snapshots. The state is small, and frequent snapshots keep startup
+/// short.
 pub const SNAPSHOT_EVERY: u64 = 500;
-/// Entries kept behind a snapshot, for followers that are a little late.
+/// Entries retained after a snapshot, for followers that lag slightly.
 pub const KEEP_ENTRIES: u64 = 200;
 /// A learner this many entries behind counts as caught up.
 const LAG_ALLOWED: u64 = 50;
-/// Bytes of a snapshot in one message; in JSON they are about four times as many.
+/// The snapshot bytes per message. JSON encoding makes the message about four times as large.
 const SNAPSHOT_CHUNK: u64 = 512 * 1024;
-/// Most entries in one message.
+/// The maximum number of entries per message.
 const MOST_ENTRIES: u64 = 64;
 
-/// How long a predecessor that is just ending may still hold the files.
+/// How long to wait for an exiting daemon process to release the files.
 const PREDECESSOR_LIMIT: Duration = Duration::from_secs(2);
 const PREDECESSOR_LOOK: Duration = Duration::from_millis(20);
 
-/// What Raft needs to know to start.
+/// The options for starting Raft.
 pub struct RaftOptions {
-    /// Where log, snapshot and mark live. Nothing else may be in it.
+    /// The directory for the log, snapshot and mark. It must contain nothing else.
     pub directory: PathBuf,
     /// This member.
     pub member: MemberName,
-    /// Every member, this one included, as the config file lists them.
+    /// All members in the config file, including this one.
     pub members: Vec<ListedMember>,
-    /// Two voters without witness are all right.
+    /// Allow two voters without a witness.
     pub accept_no_failover: bool,
-    /// What is in the place for the data directory.
+    /// The state of the data directory.
     pub data_dir: DataDir,
-    /// TLS towards peers.
+    /// The TLS configuration for peer connections.
     pub tls: Option<ClientTlsConfig>,
-    /// Times of the preset in the config file; a replicated preset is taken from the store instead.
+    /// The timing preset from the config file. A replicated preset in the store takes precedence.
     pub times: LeaseTimes,
-    /// Must end the process.
+    /// Called on a fatal error; must terminate the process.
     pub on_failure: OnFailure,
-    /// Lost messages, in tests.
+    /// Message loss injected by tests.
     pub faults: Option<Arc<dyn LinkFaults>>,
-    /// [`SNAPSHOT_EVERY`]; less in tests.
+    /// [`SNAPSHOT_EVERY`], or less in tests.
     pub snapshot_every: u64,
-    /// [`KEEP_ENTRIES`]; less in tests.
+    /// [`KEEP_ENTRIES`], or less in tests.
     pub keep_entries: u64,
 }
 
 /// Why Raft did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The member list will not do.
+    /// The member list is invalid.
     #[error(transparent)]
     Group(#[from] GroupError),
     /// The store cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The library said no.
+    /// openraft returned an error.
     #[error("could not start Raft: {0}")]
     Library(String),
 }
 
-/// Opens the store, forms the group or waits to be let in, and starts Raft.
+/// Opens the store, forms or joins the group, and starts Raft.
 ///
-/// `inbox` must be served already: others ask this member what it knows. Waits as long as the
-/// group cannot form; [`Inbox::status`] says for what.
+/// `inbox` must already be served, because other members probe this one. This waits until the group
+/// can form; [`Inbox::status`] reports what it is waiting for.
 ///
 /// # Errors
+///
 /// [`StartError`]: this member must not vote.
 pub async fn start(options: RaftOptions, inbox: Inbox) -> Result<ClusterStore, StartError> {
     start_with_timers(options, inbox, None).await
@@ -100,6 +102,7 @@ pub async fn start(options: RaftOptions, inbox: Inbox) -> Result<ClusterStore, S
 /// Like [`start`], but with the timers of `raft_preset` if those are faster than the cluster's.
 ///
 /// # Errors
+///
 /// [`StartError`]: this member must not vote.
 pub async fn start_with_timers(
     options: RaftOptions,
@@ -114,7 +117,7 @@ pub async fn start_with_timers(
     let failure = Failure::new(Arc::clone(&options.on_failure));
     let (log, machine) = open(&options, &failure).await?;
     let was_pristine = log.is_pristine();
-    let door = Door::new(
+    let join_handler = Door::new(
         options.member.clone(),
         inbox.secret().clone(),
         list,
@@ -122,30 +125,30 @@ pub async fn start_with_timers(
         log.clone(),
         inbox.status_sender(),
     );
-    inbox.open_door(door.clone());
-    let caller = Caller {
+    inbox.open_door(join_handler.clone());
+    let join_client = Caller {
         channels: Arc::new(Channels::default()),
         tls: options.tls.clone(),
         times: options.times,
         own: options.member.to_string(),
         secret: inbox.secret().clone(),
     };
-    let identity = forming::find_identity(&door, &caller).await;
+    let identity = forming::find_identity(&join_handler, &join_client).await;
     let of_cluster = times_in_force(&options, &log, &machine);
     let faster = raft_preset
         .map(Preset::times)
         .filter(|own| own.election() < of_cluster.election());
-    let parts = Parts {
+    let opened = Parts {
         times: faster.unwrap_or(of_cluster),
         log,
         machine,
         identity,
         failure,
-        door,
-        caller,
+        door: join_handler,
+        caller: join_client,
         was_pristine,
     };
-    run(options, inbox, parts).await
+    run(options, inbox, opened).await
 }
 
 async fn open(options: &RaftOptions, failure: &Failure) -> Result<(LogStore, Machine), StartError> {
@@ -179,18 +182,18 @@ struct Parts {
     was_pristine: bool,
 }
 
-async fn run(options: RaftOptions, inbox: Inbox, parts: Parts) -> Result<ClusterStore, StartError> {
+async fn run(options: RaftOptions, inbox: Inbox, opened: Parts) -> Result<ClusterStore, StartError> {
     let Parts {
         times,
         log,
         machine,
         identity,
         failure,
-        door,
-        caller,
+        door: join_handler,
+        caller: join_client,
         was_pristine,
-    } = parts;
-    let silence = Arc::new(Silence::new(times));
+    } = opened;
+    let quorum_monitor = Arc::new(Silence::new(times));
     let links = Arc::new(Links {
         identity: identity.clone(),
         secret: inbox.secret().clone(),
@@ -198,10 +201,10 @@ async fn run(options: RaftOptions, inbox: Inbox, parts: Parts) -> Result<Cluster
         times,
         store: log.clone(),
         seen: Arc::new(SeenMarks::default()),
-        silence: Arc::clone(&silence),
+        silence: Arc::clone(&quorum_monitor),
         failure: failure.clone(),
         faults: options.faults.clone(),
-        channels: Arc::clone(&caller.channels),
+        channels: Arc::clone(&join_client.channels),
         streams: AppendStreams::default(),
     });
     let raft = Raft::new(
@@ -216,7 +219,8 @@ async fn run(options: RaftOptions, inbox: Inbox, parts: Parts) -> Result<Cluster
     .await
     .map_err(|fatal| StartError::Library(fatal.to_string()))?;
 
-    // The library forgets its vote lease over a restart; a store that never voted promised nothing.
+    // openraft forgets its leader lease on restart, so refuse votes until it would have expired. A
+    // store that never voted has none.
     let now = Instant::now();
     let refuse_votes_until = if was_pristine {
         now
@@ -224,12 +228,12 @@ async fn run(options: RaftOptions, inbox: Inbox, parts: Parts) -> Result<Cluster
         now + times.election_max
     };
     let elect_from = (!was_pristine).then(|| now + times.election_max * 2);
-    let heard_leader = Arc::new(watch::channel(None).0);
+    let last_leader_contact = Arc::new(watch::channel(None).0);
     inbox.attach(Attached {
         raft: raft.clone(),
         links: Arc::clone(&links),
         refuse_votes_until,
-        heard_leader: Arc::clone(&heard_leader),
+        heard_leader: Arc::clone(&last_leader_contact),
     });
     let shared = Arc::new(Shared {
         raft,
@@ -238,24 +242,24 @@ async fn run(options: RaftOptions, inbox: Inbox, parts: Parts) -> Result<Cluster
         inbox,
         identity: identity.clone(),
         times,
-        silence,
+        silence: quorum_monitor,
         links,
         role: watch::channel(Role::default()).0,
-        heard_leader,
+        heard_leader: last_leader_contact,
         failure,
         pulse: Mutex::default(),
         wake: Notify::new(),
         beat: Beat::default(),
         last_elect: Mutex::default(),
-        door,
-        caller,
+        door: join_handler,
+        caller: join_client,
     });
     let start = format!("{}/{:016x}", super::boot_id(), rand::random::<u64>());
-    let pulse = tokio::spawn(Pulse::new(Arc::clone(&shared), start, elect_from).run());
+    let ticker = tokio::spawn(Pulse::new(Arc::clone(&shared), start, elect_from).run());
     *shared
         .pulse
         .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(pulse);
+        .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(ticker);
     let store = ClusterStore { shared };
     if was_pristine && !identity.founders.is_empty() {
         store.begin(&identity).await?;
@@ -282,7 +286,7 @@ fn config(
         snapshot_max_chunk_size: SNAPSHOT_CHUNK,
         max_in_snapshot_log_to_keep: options.keep_entries,
         enable_elect: was_pristine,
-        // Ours: see `beat`.
+        // The ticker schedules heartbeats instead.
         enable_heartbeat: false,
         ..Config::default()
     };
@@ -291,8 +295,8 @@ fn config(
         .map_err(|error| StartError::Library(error.to_string()))
 }
 
-/// The preset as far as this store knows it. A change of preset reaches Raft's own timers with the
-/// next start of each daemon.
+/// The latest timing preset in the store. A preset change reaches the Raft timers when each daemon
+/// next starts.
 fn times_in_force(options: &RaftOptions, log: &LogStore, machine: &Machine) -> LeaseTimes {
     let state = machine.watch().borrow().state.clone();
     let stored = state.identity.as_ref().map(|_| state.settings.preset);
@@ -313,12 +317,12 @@ fn times_in_force(options: &RaftOptions, log: &LogStore, machine: &Machine) -> L
 }
 
 impl ClusterStore {
-    /// Lets Raft begin with the founders; nothing when it has begun.
+    /// Initializes Raft with the founders, unless it is already initialized.
     async fn begin(&self, identity: &Identity) -> Result<(), StartError> {
         let founders: BTreeMap<u64, PeerNode> = identity
             .founders
             .iter()
-            .map(|f| (f.node_id, f.node.clone()))
+            .map(|founder| (founder.node_id, founder.node.clone()))
             .collect();
         match self.shared.raft.initialize(founders).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -326,16 +330,18 @@ impl ClusterStore {
         }
     }
 
-    /// Members with an empty store that asked this member to be let in, lately.
+    /// Members with an empty store that recently asked this member to join.
     pub fn joiners(&self) -> Vec<Joiner> {
         self.shared.door.joiners(Duration::from_secs(10))
     }
 
-    /// Gives the empty store of `name` at `address` the voter id `new`, then puts it in the place
-    /// of `old`, or beside the others with none. Repeating it is safe.
+    /// Assigns node id `new` to the empty store of `name` at `address`, and makes it a voter that
+    /// replaces `old`, if given. Idempotent.
     ///
     /// # Errors
-    /// [`MembershipError`]: it does not answer, is not empty, or does not catch up.
+    ///
+    /// [`MembershipError`]: the member is unreachable, its store is not empty, or it does not catch
+    /// up.
     pub async fn let_in(
         &self,
         name: &MemberName,
@@ -353,7 +359,7 @@ impl ClusterStore {
             .caller
             .adopt(name.as_str(), address, &identity, None)
             .await
-            .map_err(|why| MembershipError::Refused(format!("{name} at {address}: {why}")))?;
+            .map_err(|cause| MembershipError::Refused(format!("{name} at {address}: {cause}")))?;
         let node = PeerNode {
             name: name.to_string(),
             address: address.to_owned(),
@@ -364,7 +370,7 @@ impl ClusterStore {
         }
     }
 
-    /// Follows this member's way into the group.
+    /// Watches this member's progress in joining the group.
     pub fn group_status(&self) -> watch::Receiver<GroupStatus> {
         self.shared.door.status()
     }

@@ -1,7 +1,7 @@
-//! `ClusterStore`: propose, read, watch, renew. All the rest of us may see of Raft.
+//! [`ClusterStore`], the daemon's interface to Raft: propose, read, watch and renew.
 //!
-//! The surprise: being "leader" by the library's metrics permits nothing. Every answer that matters
-//! goes through a round of messages begun after it was asked for, and through [`Granter::is_ready`].
+//! Being the leader in openraft's metrics confers no authority. Every authoritative answer requires
+//! a round of heartbeats started after the request, and [`Granter::is_ready`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,11 +29,11 @@ use super::network::Links;
 use super::silence::Silence;
 use super::types::{Identity, LogId, PeerNode, Raft, Vote};
 
-/// Least time between two calls for an election by [`ClusterStore::elect`]. Source: DESIGN
-/// section 4, "Leadership prefers".
+/// The minimum interval between elections started by [`ClusterStore::elect`]
+/// (`docs/internals/design.md`, section 4).
 pub const ELECT_EVERY: Duration = Duration::from_secs(30);
 
-/// The handle; clones are the same store.
+/// A handle to the replicated cluster state. Clones share the same store.
 #[derive(Clone)]
 pub struct ClusterStore {
     pub(super) shared: Arc<Shared>,
@@ -52,7 +52,7 @@ pub(super) struct Shared {
     pub heard_leader: Arc<watch::Sender<Option<Instant>>>,
     pub failure: Failure,
     pub pulse: std::sync::Mutex<Option<JoinHandle<()>>>,
-    /// Lets the pulse turn at once.
+    /// Wakes the ticker immediately.
     pub wake: Notify,
     pub beat: Beat,
     pub last_elect: std::sync::Mutex<Option<Instant>>,
@@ -66,53 +66,55 @@ impl ClusterStore {
         self.shared.times
     }
 
-    /// Who this member is.
+    /// This member's Raft identity.
     pub fn identity(&self) -> &Identity {
         &self.shared.identity
     }
 
-    /// The newest applied state.
+    /// The latest applied state.
     pub fn state(&self) -> Arc<AppliedState> {
         self.shared.machine.watch().borrow().clone()
     }
 
-    /// Follows the applied state.
+    /// Watches the applied state.
     pub fn watch(&self) -> watch::Receiver<Arc<AppliedState>> {
         self.shared.machine.watch()
     }
 
-    /// Follows this process's place in Raft.
+    /// Watches this process's Raft role.
     pub fn role(&self) -> watch::Receiver<Role> {
         self.shared.role.subscribe()
     }
 
-    /// Why this member takes no further part, if so.
+    /// The fatal error that stopped Raft on this member, if any.
     pub fn failure(&self) -> Option<String> {
         self.shared.failure.why()
     }
 
-    /// The library's own numbers, for metrics and tests.
+    /// openraft's metrics.
     pub fn metrics(&self) -> openraft::RaftMetrics<u64, PeerNode> {
         self.shared.raft.metrics().borrow().clone()
     }
 
-    /// How many log entries are kept.
+    /// The number of retained log entries.
     pub fn kept_entries(&self) -> usize {
         self.shared.log.kept_entries()
     }
 
-    /// Writes a change; returns when it is committed and applied here.
+    /// Proposes a command and returns once it is committed and applied locally.
     ///
     /// # Errors
-    /// [`ProposeError`]; only `TimedOutUnknown` and `Stopped` leave open whether it happens.
+    ///
+    /// [`ProposeError`]. Only after `TimedOutUnknown` or `Stopped` is the outcome unknown.
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         self.write(command).await.map(|written| written.applied)
     }
 
-    /// As [`ClusterStore::propose`], and tells the log index.
+    /// Like [`ClusterStore::propose`], but also returns the log index.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// [`ProposeError`].
     pub async fn write(&self, command: Command) -> Result<Written, ProposeError> {
         if self.shared.silence.is_silent() {
             return Err(ProposeError::NotLeader {
@@ -129,17 +131,18 @@ impl ClusterStore {
             }),
             Some(Err(rejected)) => Err(rejected.into()),
             None => Err(ProposeError::Stopped(
-                "an entry without an answer".to_owned(),
+                "the applied entry returned no result".to_owned(),
             )),
         }
     }
 
-    /// Confirms a renewal of `epoch` by `member`, or says why not.
+    /// Confirms a renewal of `member`'s lease for `epoch`.
     ///
-    /// The round of messages begins after this is called, and the answer is made in one critical
-    /// section with the applying of entries.
+    /// The heartbeat round starts after this call, and the result is computed under the same lock
+    /// that applies entries.
     ///
     /// # Errors
+    ///
     /// [`RenewRefused`].
     pub async fn renew(
         &self,
@@ -147,7 +150,7 @@ impl ClusterStore {
         epoch: Epoch,
         incarnation: Incarnation,
     ) -> Result<RenewAnswer, RenewRefused> {
-        let asked = Asked {
+        let request = Asked {
             member,
             epoch,
             incarnation,
@@ -159,10 +162,11 @@ impl ClusterStore {
         if !inner.granter.is_ready(vote) {
             return Err(RenewRefused::NotReady);
         }
-        asked.check(&inner.state)?;
+        request.check(&inner.state)?;
         let lease = inner.state.settings.times().lease;
         inner.granter.confirm(lease);
-        // Of this epoch, and live: one that was withdrawn is nothing to wait for.
+        // Only live sync quorums of this epoch count: the primary must not wait for a withdrawn
+        // one.
         let of_epoch = inner.state.live_rules.iter().rev();
         let newest = of_epoch.into_iter().find(|rule| rule.epoch == epoch);
         Ok(RenewAnswer {
@@ -171,29 +175,30 @@ impl ClusterStore {
         })
     }
 
-    /// A round of messages begun now: a quorum still knows this process as its leader, under the
-    /// returned vote, it is ready under it, and everything committed before is applied here.
+    /// Confirms with a new heartbeat round that a quorum still accepts this process as the leader
+    /// under the returned vote. The leader is then ready, and all earlier commits are applied
+    /// locally.
     ///
     /// # Errors
+    ///
     /// [`RenewRefused`], never `NotGranted`.
     pub async fn confirm_leadership(&self) -> Result<LeaderVote, RenewRefused> {
         self.shared.confirm().await
     }
 
-    /// Reads the lease's leader side, with time brought up to now and the state it belongs to.
+    /// Reads the lease granter, with its clock advanced to now, and the matching cluster state.
     ///
-    /// What it says counts only when [`Granter::is_ready`] holds for the vote that
-    /// [`ClusterStore::confirm_leadership`] returned a moment ago.
+    /// The result is valid only if [`Granter::is_ready`] holds for the vote that
+    /// [`ClusterStore::confirm_leadership`] has just returned.
     pub fn granter<T>(&self, read: impl FnOnce(&Granter, &ClusterState) -> T) -> T {
         let mut inner = self.shared.machine.lock();
         inner.let_time_pass();
         read(&inner.granter, &inner.state)
     }
 
-    /// Calls for an election that this member wants to win. The caller makes sure that the
-    /// primary's lease has more than 2·E left. Not more often than every 30 s.
+    /// Starts an election for this member, at most every 30 s, and returns whether it did.
     ///
-    /// Returns whether it was done.
+    /// The caller must ensure that the primary's lease outlasts two elections.
     pub async fn elect(&self) -> bool {
         {
             let mut last = self
@@ -214,10 +219,11 @@ impl ClusterStore {
         self.shared.raft.trigger().elect().await.is_ok()
     }
 
-    /// Puts voter `new` (already telling its address) in the place of voter `old`: learner,
-    /// catch-up, swap. Repeating it is safe.
+    /// Replaces voter `old` with `new`, which must already be serving at its address: adds it as a
+    /// learner, waits for it to catch up, and swaps them. Idempotent.
     ///
     /// # Errors
+    ///
     /// [`MembershipError`].
     pub async fn replace_voter(
         &self,
@@ -238,9 +244,10 @@ impl ClusterStore {
             .await
     }
 
-    /// Makes `new` a voter besides the others.
+    /// Adds `new` as an additional voter.
     ///
     /// # Errors
+    ///
     /// [`MembershipError`].
     pub async fn add_voter(
         &self,
@@ -255,9 +262,10 @@ impl ClusterStore {
             .await
     }
 
-    /// Takes the vote from `old`, and its place; also from one that never voted.
+    /// Removes `old` from the group, whether it is a voter or a learner.
     ///
     /// # Errors
+    ///
     /// [`MembershipError`].
     pub async fn remove_voter(&self, old: NodeId, limit: Duration) -> Result<(), MembershipError> {
         let one = BTreeSet::from([old.0]);
@@ -269,7 +277,7 @@ impl ClusterStore {
             .await
     }
 
-    /// The voters of the newest configuration this member knows.
+    /// The voters of the latest known configuration.
     pub fn voters(&self) -> BTreeSet<u64> {
         self.shared
             .raft
@@ -281,7 +289,7 @@ impl ClusterStore {
             .collect()
     }
 
-    /// The nodes of the newest configuration this member knows.
+    /// The nodes of the latest known configuration.
     pub fn nodes(&self) -> BTreeMap<u64, PeerNode> {
         let metrics = self.shared.raft.metrics();
         let metrics = metrics.borrow();
@@ -289,20 +297,20 @@ impl ClusterStore {
         nodes.map(|(id, node)| (*id, node.clone())).collect()
     }
 
-    /// Ends Raft in this process and closes its files.
+    /// Shuts down Raft in this process and closes its files.
     pub async fn shutdown(&self) {
         self.shared.inbox.detach();
-        let pulse = self
+        let ticker = self
             .shared
             .pulse
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
             .take();
-        if let Some(pulse) = pulse {
-            pulse.abort();
+        if let Some(ticker) = ticker {
+            ticker.abort();
         }
         if let Err(error) = self.shared.raft.shutdown().await {
-            tracing::warn!(%error, "Raft did not end cleanly");
+            tracing::warn!(%error, "could not shut down Raft cleanly");
         }
         self.shared.log.close().await;
     }
@@ -324,7 +332,7 @@ impl ClusterStore {
 }
 
 impl Shared {
-    /// Writes `command` with the wall clock, for display only.
+    /// Proposes `command`, stamped with the wall-clock time for display.
     pub async fn write(
         &self,
         command: Command,
@@ -343,8 +351,8 @@ impl Shared {
         match tokio::time::timeout(limit, self.raft.client_write(stamp)).await {
             Err(_elapsed) => Err(ProposeError::TimedOutUnknown),
             Ok(Ok(response)) => {
-                // The others learn that it is committed now, not with the next heartbeat: a member
-                // waits for that at every step of a hand-over.
+                // Announce the commit now instead of with the next heartbeat, because every
+                // switchover step waits for it.
                 self.send_heartbeat().await;
                 Ok((response.log_id, response.data.outcome))
             }
@@ -358,7 +366,7 @@ impl Shared {
         }
     }
 
-    /// Who leads, as far as this member knows, when that is somebody else.
+    /// The id and address of the leader, if it is known and is another member.
     pub fn leader(&self) -> (Option<NodeId>, Option<String>) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -370,7 +378,7 @@ impl Shared {
         (leader.map(NodeId), node.map(|node| node.address.clone()))
     }
 
-    /// The role as the library's metrics show it.
+    /// The role according to openraft's metrics.
     pub fn observe(&self, now: Instant) -> (Role, Option<LeaderVote>) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -407,7 +415,7 @@ impl Shared {
     }
 }
 
-/// A committed vote, as the granter keys on it.
+/// Converts a committed vote to the granter's key.
 pub(super) fn leader_vote(vote: &Vote) -> Option<LeaderVote> {
     vote.is_committed().then(|| LeaderVote {
         term: vote.leader_id().term,
@@ -426,15 +434,15 @@ impl Asked<'_> {
         let refuse = |why: String| Err(RenewRefused::NotGranted { why });
         let Some(reign) = state.granted() else {
             return refuse(format!(
-                "no renewal of epoch {} is confirmed any more",
+                "epoch {} is not granted to any member",
                 state.epoch()
             ));
         };
         if reign.epoch != self.epoch {
-            return refuse(format!("the epoch is {}, not {}", reign.epoch, self.epoch));
+            return refuse(format!("the current epoch is {}, not {}", reign.epoch, self.epoch));
         }
         if reign.holder != *self.member {
-            return refuse(format!("epoch {} belongs to {}", reign.epoch, reign.holder));
+            return refuse(format!("epoch {} is granted to {}", reign.epoch, reign.holder));
         }
         if reign.incarnation != self.incarnation {
             return refuse(format!(

@@ -1,9 +1,9 @@
-//! Opening the Raft store: everything is read and checked before this member may vote.
+//! Opens the Raft store and validates all of it before this member may vote.
 //!
-//! The layout of the directory: `log/` is the engine's, `mark` says how far it has come, `snapshot`
-//! is the state machine's (`machine.rs`). A store that is damaged, cut or older than its mark is
-//! refused, never repaired: what it may have promised is lost, so the member must come back under a
-//! new id.
+//! The directory contains `log/` (the storage engine), `mark` (the store mark) and `snapshot` (the
+//! state machine). A store that is damaged, truncated or older than its mark is rejected, never
+//! repaired: it may have lost votes or acknowledged entries, so the member must rejoin under a new
+//! node id.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,86 +18,87 @@ use super::mark::{MarkFile, StoreMark};
 use super::records::{Change, Records, SledRecords};
 use super::types::{Entry, Identity, LogId, Vote};
 
-/// Why the Raft store cannot be used. Every message names the file and the way out.
+/// Why the Raft store cannot be used. Messages name the file and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Bytes are not what was written.
+    /// The store is corrupt.
     #[error(
-        "the Raft store {path} is damaged: {why}; this member must not vote again under its id. \
-         Move {directory} aside, start clusterd again, and run `clusterctl members replace {member}`"
+        "the Raft store {path} is damaged: {why}. This member must not vote again under its \
+         node ID. Move {directory} aside, restart clusterd, and run `clusterctl members \
+         replace {member}`"
     )]
     Damaged {
-        /// The file or record at fault.
+        /// The affected file or record.
         path: PathBuf,
         /// The directory to move aside.
         directory: PathBuf,
         /// The member to replace.
         member: String,
-        /// What is wrong.
+        /// The damage that was found.
         why: String,
     },
-    /// The store is older than what it once was.
+    /// The store was rolled back to an earlier state.
     #[error(
-        "the Raft store {path} was rolled back: {why}; this member must not vote again under its \
-         id. Move {directory} aside, start clusterd again, and run `clusterctl members replace \
-         {member}`"
+        "the Raft store {path} was rolled back: {why}. This member must not vote again under \
+         its node ID. Move {directory} aside, restart clusterd, and run `clusterctl members \
+         replace {member}`"
     )]
     RolledBack {
-        /// The file at fault.
+        /// The affected file.
         path: PathBuf,
         /// The directory to move aside.
         directory: PathBuf,
         /// The member to replace.
         member: String,
-        /// How it was noticed.
+        /// The evidence of the rollback.
         why: String,
     },
-    /// Written by a later version.
+    /// The store was written by a newer version.
     #[error(
-        "the Raft store {path} was written by a later version of clusterd: {why}; start that \
+        "the Raft store {path} was written by a newer version of clusterd: {why}; run that \
          version (nothing was changed)"
     )]
     TooNew {
-        /// The record at fault.
+        /// The affected file.
         path: PathBuf,
-        /// What is unknown.
+        /// The unsupported content.
         why: String,
     },
-    /// Another process has it open.
-    #[error("the Raft store {path} is in use by another process (is clusterd running already?)")]
+    /// Another process has the store open.
+    #[error("the Raft store {path} is in use by another process (is clusterd already running?)")]
     InUse {
-        /// The file that is locked.
+        /// The locked file.
         path: PathBuf,
     },
-    /// The system said no.
+    /// An I/O error occurred.
     #[error("could not open the Raft store {path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// No thread for the writer.
-    #[error("could not start the Raft store's writer: {source}")]
+    /// The writer thread could not be spawned.
+    #[error("could not start the writer thread of the Raft store: {source}")]
     Thread {
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 /// Keys of the store. Entries sort by index because the index is big-endian.
 pub mod key {
-    /// The vote, one record: term and node together.
+    /// The vote. Term and node are one record, so that they change atomically.
     pub const VOTE: &[u8] = b"m/vote";
     /// The last committed log id known at the last append.
     pub const COMMITTED: &[u8] = b"m/committed";
     /// The last log id that was purged.
     pub const PURGED: &[u8] = b"m/purged";
-    /// Whose store this is.
+    /// The store's identity.
     pub const IDENTITY: &[u8] = b"m/identity";
-    /// How far the store has come.
+    /// The store mark.
     pub const MARK: &[u8] = b"m/mark";
-    /// Prefix of entries.
+    /// The prefix of log entry keys.
     pub const ENTRY: &[u8] = b"e/";
 
     /// The key of the entry at `index`.
@@ -115,16 +116,16 @@ pub struct Contents {
     pub committed: Option<LogId>,
     /// The last log id that was purged.
     pub purged: Option<LogId>,
-    /// Whose store this is.
+    /// The store's identity.
     pub identity: Option<Identity>,
-    /// By index.
+    /// The log entries, by index.
     pub entries: BTreeMap<u64, Entry>,
-    /// How far the store has come.
+    /// The store mark.
     pub mark: StoreMark,
 }
 
 impl Contents {
-    /// The last entry, or the last one purged.
+    /// The id of the last entry, or of the last purged one if the log is empty.
     pub fn last_log_id(&self) -> Option<LogId> {
         self.entries
             .last_key_value()
@@ -133,56 +134,57 @@ impl Contents {
     }
 }
 
-/// Opens `directory`, checks everything and counts this opening.
+/// Opens and validates the store in `directory`, and increments its open count.
 pub fn open(
     directory: &Path,
     member: &str,
 ) -> Result<(SledRecords, MarkFile, Contents), StoreError> {
-    let opening = Opening { directory, member };
+    let context = Opening { directory, member };
     let mark_path = directory.join("mark");
     let log_path = directory.join("log");
-    let at = |path: &Path| {
+    let io_error = |path: &Path| {
         let path = path.to_owned();
         move |source| StoreError::Io { path, source }
     };
-    durable::create_dir(directory).map_err(at(directory))?;
+    durable::create_dir(directory).map_err(io_error(directory))?;
     let had_log = log_path.join("db").exists();
-    let (mark_file, in_file) = if mark_path.exists() {
-        MarkFile::open(&mark_path).map_err(at(&mark_path))?
+    let (mark_file, file_mark) = if mark_path.exists() {
+        MarkFile::open(&mark_path).map_err(io_error(&mark_path))?
     } else if had_log {
-        let why = "the file is missing although there is a log".to_owned();
-        return Err(opening.damaged(&mark_path, why));
+        let why = "the mark file is missing although the log exists".to_owned();
+        return Err(context.damaged(&mark_path, why));
     } else {
         (
-            MarkFile::create(&mark_path).map_err(at(&mark_path))?,
+            MarkFile::create(&mark_path).map_err(io_error(&mark_path))?,
             Some(StoreMark::default()),
         )
     };
-    let Some(in_file) = in_file else {
-        return Err(opening.damaged(&mark_path, "neither half of it is whole".to_owned()));
+    let Some(file_mark) = file_mark else {
+        return Err(context.damaged(&mark_path, "both slots of the mark file are invalid".to_owned()));
     };
-    if !had_log && in_file.sequence > 0 {
-        let why = format!("it is gone, but had {} writes", in_file.sequence);
-        return Err(opening.rolled_back(&log_path.join("db"), why));
+    if !had_log && file_mark.sequence > 0 {
+        let why = format!("the file is missing, but the mark file records {} writes", file_mark.sequence);
+        return Err(context.rolled_back(&log_path.join("db"), why));
     }
     let mut records =
-        SledRecords::open(&log_path).map_err(|error| opening.engine(&log_path, error))?;
+        SledRecords::open(&log_path).map_err(|error| context.engine(&log_path, error))?;
     let pairs = records
         .load()
-        .map_err(|error| opening.engine(&log_path, error))?;
-    let mut contents = opening.read(&log_path, pairs)?;
-    if in_file.is_later_than(contents.mark) {
+        .map_err(|error| context.engine(&log_path, error))?;
+    let mut contents = context.read(&log_path, pairs)?;
+    if file_mark.is_later_than(contents.mark) {
         let why = format!(
-            "it had {} writes in {} starts, and shows {} in {}",
-            in_file.sequence, in_file.boot, contents.mark.sequence, contents.mark.boot
+            "the mark file records {} writes in {} starts, but the log has {} writes in {} \
+             starts",
+            file_mark.sequence, file_mark.boot, contents.mark.sequence, contents.mark.boot
         );
-        return Err(opening.rolled_back(&log_path.join("db"), why));
+        return Err(context.rolled_back(&log_path.join("db"), why));
     }
-    count_opening(&mut records, &mark_file, &mut contents).map_err(at(&log_path))?;
+    count_opening(&mut records, &mark_file, &mut contents).map_err(io_error(&log_path))?;
     Ok((records, mark_file, contents))
 }
 
-/// Counts this opening, durably in both places, before anything else can be written.
+/// Increments the open count durably in the log and the mark file, before any other write.
 fn count_opening(
     records: &mut SledRecords,
     mark_file: &MarkFile,
@@ -225,7 +227,7 @@ impl Opening<'_> {
         }
     }
 
-    /// What the engine said when it could not open or read.
+    /// Classifies an error from opening or reading the storage engine.
     fn engine(&self, log: &Path, error: io::Error) -> StoreError {
         let path = log.join("db");
         let text = error.to_string();
@@ -250,11 +252,11 @@ impl Opening<'_> {
             if let Some(index) = key.strip_prefix(key::ENTRY) {
                 let index = <[u8; 8]>::try_from(index)
                     .map(u64::from_be_bytes)
-                    .map_err(|_| self.damaged(log, format!("key {key:02x?} is no index")))?;
+                    .map_err(|_| self.damaged(log, format!("invalid log entry key \"{}\"", key.escape_ascii())))?;
                 let what = format!("entry {index}");
                 let entry: Entry = self.record(log, &what, value)?;
                 if entry.log_id.index != index {
-                    let why = format!("{what} says it is entry {}", entry.log_id.index);
+                    let why = format!("{what} contains index {}", entry.log_id.index);
                     return Err(self.damaged(log, why));
                 }
                 contents.entries.insert(index, entry);
@@ -265,9 +267,9 @@ impl Opening<'_> {
                 key::COMMITTED => {
                     contents.committed = Some(self.record(log, "the committed index", value)?);
                 }
-                key::PURGED => contents.purged = Some(self.record(log, "the purge mark", value)?),
+                key::PURGED => contents.purged = Some(self.record(log, "the purge point", value)?),
                 key::IDENTITY => contents.identity = Some(self.record(log, "identity", value)?),
-                key::MARK => contents.mark = self.record(log, "the mark", value)?,
+                key::MARK => contents.mark = self.record(log, "the store mark", value)?,
                 _ => {
                     let why = format!("unknown key {}", String::from_utf8_lossy(key));
                     return Err(StoreError::TooNew {
@@ -299,24 +301,25 @@ impl Opening<'_> {
         })
     }
 
-    /// The log must begin where it was purged, have no hole, and never be there without a vote.
+    /// Checks that the log starts at the purge point, has no gap, and has a vote.
     fn check(&self, log: &Path, mut contents: Contents) -> Result<Contents, StoreError> {
         if let Some(purged) = contents.purged {
-            // Purging may have been cut off between its mark and its deletions.
+            // A purge may have been interrupted between recording its position and deleting the
+            // entries.
             contents.entries = contents.entries.split_off(&(purged.index + 1));
         }
-        let mut due = contents.purged.map(|purged| purged.index + 1);
+        let mut expected = contents.purged.map(|purged| purged.index + 1);
         for index in contents.entries.keys() {
-            if due.is_some_and(|due| due != *index) || (due.is_none() && *index != 0) {
-                let why = format!("entry {} is missing before {index}", due.unwrap_or(0));
+            if expected.is_some_and(|expected| expected != *index) || (expected.is_none() && *index != 0) {
+                let why = format!("entry {} is missing before entry {index}", expected.unwrap_or(0));
                 return Err(self.damaged(log, why));
             }
-            due = Some(index + 1);
+            expected = Some(index + 1);
         }
-        // Forming writes entry 0 before it votes; no other entry exists without a vote.
+        // Group formation writes entry 0 before voting; any later entry requires a vote.
         let needs_vote = contents.last_log_id().is_some_and(|last| last.index > 0);
         if contents.vote.is_none() && needs_vote {
-            return Err(self.damaged(log, "there is a log but no vote".to_owned()));
+            return Err(self.damaged(log, "the log has entries but no vote".to_owned()));
         }
         Ok(contents)
     }

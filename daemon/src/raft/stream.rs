@@ -1,9 +1,8 @@
-//! One long call to each peer that carries every append and its answer.
+//! A long-lived gRPC stream to each peer that carries all appends and their replies.
 //!
-//! A call of its own for each heartbeat costs a leader five times as many writes
-//! and wake-ups as the messages need. Nothing is repeated here either: a message whose stream ends
-//! has failed, and the next one opens another stream. A peer of an earlier version does not know
-//! streams; it is sent single calls, and asked again after a while.
+//! A separate RPC per heartbeat costs the leader five times as many writes and wake-ups. Messages
+//! are never retried: one whose stream ends has failed, and the next opens a new stream. A peer
+//! running an older version without streams gets unary calls, and is tried again later.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,30 +20,30 @@ use tonic::{Code, Streaming};
 use super::boottime;
 use super::handshake::PROOF_KEY;
 
-/// Messages under way to one peer. Judgement: a leader has two at once; entries to a peer that reads
-/// slowly must fail here, not pile up.
+/// The maximum number of messages queued for one peer. A leader normally has two in flight;
+/// messages to a slow peer must fail instead of piling up.
 const DEPTH: usize = 64;
-/// A peer that did not know streams is asked again after this long: it may have been upgraded.
+/// How long to wait before retrying a peer without stream support, which may have been upgraded.
 const ASK_AGAIN: Duration = Duration::from_secs(30);
 
-/// A stream without a message for so long is closed: a former leader has no news, and an open call is asked after
-/// every election time. Between one and two of these.
+/// An idle stream is closed after one to two of these intervals. A former leader has nothing to
+/// send, and an open stream is pinged every election timeout.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// The number of a message that needs no answer.
+/// The sequence number of a message that needs no reply.
 pub const UNANSWERED: u64 = 0;
 
 type Answer = io::Result<v1::RaftReply>;
 
-/// What it takes to open a stream.
+/// The parameters for opening a stream.
 pub struct Opening {
-    /// The way to the peer.
+    /// The channel to the peer.
     pub channel: Channel,
-    /// That we know the secret.
+    /// The authentication proof.
     pub proof: String,
 }
 
-/// The streams of this process: one a node and address, opened when first used.
+/// This process's append streams: one per node and address, opened on first use.
 #[derive(Debug, Default)]
 pub struct AppendStreams {
     known: Mutex<BTreeMap<(u64, String), AppendStream>>,
@@ -66,65 +65,66 @@ impl AppendStreams {
     }
 }
 
-/// A message that waits to be sent, and who waits for its answer, if anybody does.
+/// A queued message and the channel for its reply, if one is expected.
 struct Parcel {
     request: v1::RaftRequest,
     answer: Option<oneshot::Sender<Answer>>,
 }
 
-/// The handle of one stream. Clones are the same.
+/// A handle to one stream. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct AppendStream {
     parcels: mpsc::Sender<Parcel>,
-    /// Until when, in milliseconds since boot, the peer is not asked again.
+    /// The earliest time, in milliseconds since boot, to try opening a stream again.
     not_before: Arc<AtomicU64>,
 }
 
 impl AppendStream {
     fn start(opening: Opening) -> AppendStream {
-        let (parcels, inbox) = mpsc::channel(DEPTH);
+        let (queue, inbox) = mpsc::channel(DEPTH);
         let not_before = Arc::new(AtomicU64::new(0));
-        let carrier = Carrier {
+        let task = Carrier {
             opening,
             not_before: Arc::clone(&not_before),
             waiting: BTreeMap::new(),
             next: 1,
         };
-        tokio::spawn(carrier.run(inbox));
+        tokio::spawn(task.run(inbox));
         AppendStream {
-            parcels,
+            parcels: queue,
             not_before,
         }
     }
 
-    /// Whether the peer may be asked for a stream.
+    /// Whether the peer is assumed to support streams.
     pub fn is_understood(&self) -> bool {
         milliseconds(boottime().0) >= self.not_before.load(Ordering::Relaxed)
     }
 
-    /// Sends one message and waits for its answer; the caller sets the time limit.
+    /// Sends a message and waits for its reply. The caller applies the timeout.
     ///
     /// # Errors
-    /// The stream ended before the answer, could not be opened, or is full.
+    ///
+    /// The stream could not be opened, is full, or ended before the reply.
     pub async fn send(&self, request: v1::RaftRequest) -> Answer {
         let (answer, answered) = oneshot::channel();
         let answer = Some(answer);
         self.parcels
             .try_send(Parcel { request, answer })
-            .map_err(|_full| io::Error::other("too many messages wait for this peer"))?;
+            .map_err(|_full| io::Error::other("the send queue for this peer is full"))?;
         answered
             .await
-            .unwrap_or_else(|_dropped| Err(io::Error::other("the stream to this peer ended")))
+            .unwrap_or_else(|_dropped| Err(io::Error::other("the stream to this peer was closed")))
     }
 
-    /// Sends one message that needs no answer. False: too many wait already.
+    /// Queues a message that needs no reply. Returns false if the queue is full.
     pub fn tell(&self, request: v1::RaftRequest) -> bool {
         let answer = None;
         self.parcels.try_send(Parcel { request, answer }).is_ok()
     }
 }
 
-/// The task behind a handle.
+/// The background task that drives a stream.
 struct Carrier {
     opening: Opening,
     not_before: Arc<AtomicU64>,
@@ -137,17 +137,17 @@ impl Carrier {
         while let Some(first) = inbox.recv().await {
             let (sender, messages) = mpsc::channel(DEPTH);
             self.put(first, &sender);
-            let why = match self.open(messages).await {
+            let end_status = match self.open(messages).await {
                 Ok(answers) => self.carry(&mut inbox, &sender, answers).await,
                 Err(status) => status,
             };
-            if why.code() == Code::Unimplemented {
+            if end_status.code() == Code::Unimplemented {
                 let until = milliseconds(boottime().0 + ASK_AGAIN);
                 self.not_before.store(until, Ordering::Relaxed);
             }
             for answer in std::mem::take(&mut self.waiting).into_values() {
-                // Nobody waits any more: nothing to tell.
-                let _ = answer.send(Err(io::Error::other(why.clone())));
+                // The caller may have stopped waiting.
+                let _ = answer.send(Err(io::Error::other(end_status.clone())));
             }
         }
     }
@@ -158,13 +158,13 @@ impl Carrier {
     ) -> Result<Streaming<v1::AppendStreamReply>, tonic::Status> {
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
         let proof = self.opening.proof.parse();
-        let proof = proof.map_err(|_| tonic::Status::internal("the proof is no metadata"))?;
+        let proof = proof.map_err(|_| tonic::Status::internal("the authentication proof is not valid gRPC metadata"))?;
         request.metadata_mut().insert(PROOF_KEY, proof);
         let mut client = RaftClient::new(self.opening.channel.clone());
         Ok(client.append_stream(request).await?.into_inner())
     }
 
-    /// Until the stream ends; why it did.
+    /// Forwards messages and replies until the stream ends, and returns why it ended.
     async fn carry(
         &mut self,
         inbox: &mut mpsc::Receiver<Parcel>,
@@ -177,34 +177,34 @@ impl Carrier {
             tokio::select! {
                 _ = idle.tick() => {
                     if numbered == self.next {
-                        return tonic::Status::cancelled("nobody has sent anything for a while");
+                        return tonic::Status::cancelled("the stream was idle");
                     }
                     numbered = self.next;
                 }
-                parcel = inbox.recv() => match parcel {
-                    Some(parcel) => self.put(parcel, sender),
-                    None => return tonic::Status::cancelled("nobody sends any more"),
+                queued = inbox.recv() => match queued {
+                    Some(queued) => self.put(queued, sender),
+                    None => return tonic::Status::cancelled("all senders were dropped"),
                 },
                 answer = answers.message() => match answer {
                     Ok(Some(v1::AppendStreamReply { number, reply: Some(reply) })) => {
-                        if let Some(waits) = self.waiting.remove(&number) {
-                            // Given up meanwhile: nothing to tell.
-                            let _ = waits.send(Ok(reply));
+                        if let Some(reply_sender) = self.waiting.remove(&number) {
+                            // The caller may have stopped waiting.
+                            let _ = reply_sender.send(Ok(reply));
                         }
                     }
-                    Ok(Some(_)) => return tonic::Status::internal("an answer without content"),
-                    Ok(None) => return tonic::Status::cancelled("the peer ended the stream"),
+                    Ok(Some(_)) => return tonic::Status::internal("received an empty reply"),
+                    Ok(None) => return tonic::Status::cancelled("the peer closed the stream"),
                     Err(status) => return status,
                 },
             }
         }
     }
 
-    /// What does not fit is dropped, and whoever waits for it is told by that; what nobody waits for
-    /// any more is not sent.
-    fn put(&mut self, parcel: Parcel, sender: &mpsc::Sender<v1::AppendStreamRequest>) {
+    /// Puts a message on the stream, unless its caller has stopped waiting. If the stream is full
+    /// the message is dropped, which closes its reply channel.
+    fn put(&mut self, queued: Parcel, sender: &mpsc::Sender<v1::AppendStreamRequest>) {
         self.waiting.retain(|_, answer| !answer.is_closed());
-        let Parcel { request, answer } = parcel;
+        let Parcel { request, answer } = queued;
         let number = match &answer {
             Some(answer) if answer.is_closed() => return,
             Some(_) => self.next,
@@ -237,12 +237,12 @@ mod tests {
     use super::*;
 
     async fn stream_to_a_server_that_knows_no_raft() -> AppendStream {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound");
         let (_, health) = tonic_health::server::health_reporter();
         let server = Server::builder().add_service(health);
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
         let opening = Opening {
             channel: endpoint.connect_lazy(),
             proof: "00".to_owned(),
@@ -264,7 +264,7 @@ mod tests {
         let stream = stream_to_a_server_that_knows_no_raft().await;
         let (answer, answered) = oneshot::channel();
         drop(answered);
-        let mut carrier = Carrier {
+        let mut task = Carrier {
             opening: Opening {
                 channel: Endpoint::from_static("http://127.0.0.1:1").connect_lazy(),
                 proof: "00".to_owned(),
@@ -276,15 +276,15 @@ mod tests {
         let (sender, mut messages) = mpsc::channel(DEPTH);
         let request = v1::RaftRequest::default();
         let answer = Some(answer);
-        carrier.put(Parcel { request, answer }, &sender);
-        assert!(carrier.waiting.is_empty());
-        assert!(messages.try_recv().is_err(), "it was sent");
+        task.put(Parcel { request, answer }, &sender);
+        assert!(task.waiting.is_empty());
+        assert!(messages.try_recv().is_err(), "the abandoned message was sent");
 
         let request = v1::RaftRequest::default();
         let answer = None;
-        carrier.put(Parcel { request, answer }, &sender);
-        assert!(carrier.waiting.is_empty());
-        let sent = messages.try_recv().expect("one that needs no answer is");
+        task.put(Parcel { request, answer }, &sender);
+        assert!(task.waiting.is_empty());
+        let sent = messages.try_recv().expect("a one-way message is sent");
         assert_eq!(sent.number, UNANSWERED);
     }
 }

@@ -1,4 +1,4 @@
-//! The types openraft is built over, and the names the rest of this folder uses for them.
+//! The openraft type configuration and its aliases.
 
 use std::fmt;
 use std::io::Cursor;
@@ -8,7 +8,7 @@ use openraft::raft::AppendEntriesRequest;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// Our choice of types for openraft.
+    /// The types that openraft is instantiated with.
     pub TypeConfig:
         D = Stamp,
         R = Answer,
@@ -19,24 +19,24 @@ openraft::declare_raft_types!(
         AsyncRuntime = super::clock::CoalescedRuntime,
 );
 
-/// The Raft library's handle.
+/// The openraft handle.
 pub type Raft = openraft::Raft<TypeConfig>;
 /// One entry of the log.
 pub type Entry = openraft::Entry<TypeConfig>;
 /// Term, node and index of an entry.
 pub type LogId = openraft::LogId<u64>;
-/// A vote: term, node, and whether a quorum gave it.
+/// A vote: term, node, and whether a quorum granted it.
 pub type Vote = openraft::Vote<u64>;
-/// What the storage traits answer when they fail.
+/// The error type of the storage traits.
 pub type StorageError = openraft::StorageError<u64>;
-/// Who votes, and since which entry.
+/// A membership configuration and the log id that set it.
 pub type StoredMembership = openraft::StoredMembership<u64, PeerNode>;
-/// What a snapshot covers.
+/// Snapshot metadata.
 pub type SnapshotMeta = openraft::SnapshotMeta<u64, PeerNode>;
-/// A snapshot and what it covers.
+/// A snapshot with its metadata.
 pub type Snapshot = openraft::Snapshot<TypeConfig>;
 
-/// A message to a follower without anything new: `vote` still leads.
+/// An empty append, which asserts leadership under `vote`.
 pub fn nothing_new(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote,
@@ -46,20 +46,20 @@ pub fn nothing_new(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// What applying an entry said; nothing for entries that carry no change. Never stored or sent.
+/// The result of applying an entry. It is never stored or sent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Answer {
-    /// What `apply` said.
+    /// The result of `apply`; `None` for entries without a command.
     #[serde(skip)]
     pub outcome: Option<Result<Applied, Rejected>>,
 }
 
-/// A voter as its peers reach it.
+/// The name and address of a Raft node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerNode {
-    /// Name of the member.
+    /// The member's name.
     pub name: String,
-    /// Where its gRPC listens, `host:port`.
+    /// The gRPC address, as `host:port`.
     pub address: String,
 }
 
@@ -69,24 +69,24 @@ impl fmt::Display for PeerNode {
     }
 }
 
-/// Who this store belongs to. Made durable once, when the group forms or a member is replaced.
+/// The identity of a Raft store, persisted once when the member forms or joins the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster_id: String,
-    /// The cluster's life.
+    /// The cluster's generation.
     pub generation: u64,
-    /// This voter's number. Never given twice.
+    /// This member's Raft node id, which is never reused.
     pub node_id: u64,
-    /// The first voters, set on the member that coordinates the forming and on no other.
+    /// The initial voters. Set only on the member that coordinates group formation.
     pub founders: Vec<Founder>,
 }
 
-/// One of the first voters.
+/// One of the initial voters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
-    /// Place in the sorted member list, from 1.
+    /// The 1-based position in the sorted member list.
     pub node_id: u64,
-    /// How it is reached.
+    /// The voter's name and address.
     pub node: PeerNode,
 }

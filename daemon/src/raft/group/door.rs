@@ -1,9 +1,8 @@
-//! The door of a member: what it tells before it belongs to a group, and how it is given its
-//! identity. `forming.rs` walks through the doors of others.
+//! Serves the `Probe`, `Adopt` and `Join` RPCs, through which members form or join the Raft group.
 //!
-//! An identity is given once, to an empty store, and answered only when it is durable. The nonce
-//! binds it to the very process that was asked: a late message cannot name a store that was wiped
-//! in between.
+//! An identity is assigned once, to an empty store, and acknowledged only when it is durable. A
+//! nonce ties it to the process that was probed, so a delayed message cannot assign it to a store
+//! that was wiped in the meantime.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,41 +19,41 @@ use crate::raft::types::Identity;
 
 use super::{DataDir, GroupStatus, Joiner, MemberList};
 
-/// What a probe is told.
+/// The response to a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// Own name.
+    /// This member's name.
     pub name: String,
-    /// The cluster this member knows, if any.
+    /// This member's Raft identity, if it has one.
     pub identity: Option<Identity>,
-    /// Nothing was ever voted or appended, and there is no identity.
+    /// The store has no vote, no log entry and no identity.
     pub store_is_empty: bool,
-    /// [`DataDir::word`].
+    /// [`DataDir::as_str`].
     pub data_dir: String,
-    /// [`DataDir::system_identifier`]; 0 = none.
+    /// [`DataDir::system_identifier`], or 0 if there is none.
     pub system_identifier: u64,
-    /// Hash of the list in its config file.
+    /// Hash of the member list in the config file.
     pub list_hash: String,
-    /// Boot of its host.
+    /// The host's boot id.
     pub boot_id: String,
-    /// Number of its process.
+    /// A random number that identifies this process.
     pub nonce: u64,
 }
 
-/// An identity that is being given.
+/// A request to assign an identity to this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// Who gives it.
+    /// The sender's name.
     pub from: String,
-    /// Repeats [`Told::nonce`].
+    /// Echoes [`ProbeResponse::nonce`].
     pub nonce: u64,
-    /// The identity; never with founders.
+    /// The identity, with an empty list of founders.
     pub identity: Identity,
-    /// Set while the group is forming.
+    /// The sender's member list hash; set only while the group is forming.
     pub list_hash: Option<String>,
 }
 
-/// The member's door. Clones are the same.
+/// Handles group formation and join requests. Clones share their state.
 #[derive(Clone)]
 pub struct Door {
     pub(in crate::raft) shared: Arc<Doorway>,
@@ -100,7 +99,7 @@ impl Door {
         }
     }
 
-    /// Checks that the caller knows the secret and means this member.
+    /// Authenticates the caller and checks that the request is addressed to this member.
     fn admit(&self, method: &str, from: &str, to: &str, proof: &str) -> Result<(), Refusal> {
         let call = Call {
             cluster_id: "",
@@ -114,7 +113,7 @@ impl Door {
         }
         if to != self.shared.own.as_str() {
             return Err(Refusal::NotForUs(format!(
-                "this is {}, not {to}",
+                "this is member {}, not {to}",
                 self.shared.own
             )));
         }
@@ -124,7 +123,8 @@ impl Door {
     /// Answers a probe.
     ///
     /// # Errors
-    /// A stranger, or one who means another member.
+    ///
+    /// Authentication failed, or the probe is addressed to another member.
     pub fn probed(&self, from: &str, to: &str, proof: &str) -> Result<Told, Refusal> {
         self.admit("Probe", from, to, proof)?;
         let identity = self.shared.store.identity();
@@ -140,10 +140,12 @@ impl Door {
         })
     }
 
-    /// Takes an identity, durably, or says why not.
+    /// Accepts an identity and persists it.
     ///
     /// # Errors
-    /// A stranger; the store is not empty; the forming is not the one of our list.
+    ///
+    /// Authentication failed, the store is not empty, or the offer does not match this member's
+    /// list.
     pub async fn offered(&self, offer: Offer, to: &str, proof: &str) -> Result<(), Refusal> {
         self.admit("Adopt", &offer.from, to, proof)?;
         let _one_at_a_time = self.shared.adopting.lock().await;
@@ -155,20 +157,20 @@ impl Door {
                 Ok(())
             } else {
                 Err(Refusal::NotForUs(format!(
-                    "this store belongs to node {} of cluster {}",
+                    "this Raft store belongs to node {} of cluster {}",
                     known.node_id, known.cluster_id
                 )))
             };
         }
-        if let Some(why) = self.objection(&offer) {
-            return Err(Refusal::NotForUs(why));
+        if let Some(cause) = self.objection(&offer) {
+            return Err(Refusal::NotForUs(cause));
         }
         self.shared
             .store
             .adopt(offer.identity.clone())
             .await
             .map_err(|error: io::Error| {
-                Refusal::Failed(format!("could not keep the identity: {error}"))
+                Refusal::Failed(format!("could not store the Raft identity: {error}"))
             })?;
         self.shared
             .status
@@ -184,46 +186,47 @@ impl Door {
             ..
         } = &*self.shared;
         if offer.nonce != self.shared.nonce {
-            return Some("meant for an earlier start of this member".to_owned());
+            return Some("the request was addressed to a previous clusterd process".to_owned());
         }
         if !self.shared.store.is_pristine() {
-            return Some("the store is not empty".to_owned());
+            return Some("the Raft store is not empty".to_owned());
         }
         if !offer.identity.founders.is_empty() || offer.identity.node_id == 0 {
-            return Some("not an identity for another member".to_owned());
+            return Some("the offered identity is invalid for a joining member".to_owned());
         }
         if let Some(hash) = &offer.list_hash {
             if hash != list.hash() {
                 return Some("the member lists differ".to_owned());
             }
             if offer.from != list.first().as_str() {
-                return Some(format!("{} coordinates the forming", list.first()));
+                return Some(format!("only {} may form the Raft group", list.first()));
             }
             if list.place_of(own) != Some(offer.identity.node_id) {
-                return Some("the id is not this member's place in the list".to_owned());
+                return Some("the node ID does not match this member's position in the member list".to_owned());
             }
             if matches!(data_dir, DataDir::Ours | DataDir::Foreign) {
-                return Some(format!("the data directory is {}", data_dir.word()));
+                return Some(format!("the data directory has state \"{}\"", data_dir.word()));
             }
         } else if *data_dir == DataDir::Foreign {
-            return Some("the data directory belongs to somebody else".to_owned());
+            return Some("the data directory contains foreign data".to_owned());
         }
         None
     }
 
-    /// Takes note of a member that wants in; says what it is waiting for.
+    /// Records a join request and returns what the caller has to wait for.
     ///
     /// # Errors
-    /// A stranger, or this member belongs to no cluster itself.
+    ///
+    /// Authentication failed, or this member does not belong to a cluster.
     pub fn asked_to_join(&self, joiner: Joiner, to: &str, proof: &str) -> Result<String, Refusal> {
         self.admit("Join", joiner.name.as_str(), to, proof)?;
         if self.shared.store.identity().is_none() {
             return Err(Refusal::NotNow(
-                "this member belongs to no cluster yet".to_owned(),
+                "this member does not belong to a cluster yet".to_owned(),
             ));
         }
         if self.shared.store.is_pristine() {
-            return Ok("the group is being formed".to_owned());
+            return Ok("the Raft group is being formed".to_owned());
         }
         let name = joiner.name.clone();
         let mut joiners = self
@@ -231,17 +234,18 @@ impl Door {
             .joiners
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        // Bounded: a name is listed once, and names are those of holders of the secret.
+        // The map is bounded and has one entry per name; only authenticated callers get here.
         if joiners.len() < 64 || joiners.contains_key(&name) {
             joiners.insert(name.clone(), joiner);
         }
         Ok(format!(
-            "this host has an empty store and the cluster exists: run `clusterctl members add {name}`, or, when \
-             {name} has been a member and its disk is gone, `clusterctl members replace {name}`"
+            "the cluster already exists and this host has an empty Raft store: run \
+             `clusterctl members add {name}`, or `clusterctl members replace {name}` if \
+             {name} was a member and lost its disk"
         ))
     }
 
-    /// Members that asked to be let in during the last `within`.
+    /// Members that asked to join during the last `within`.
     pub fn joiners(&self, within: std::time::Duration) -> Vec<Joiner> {
         let now = Instant::now();
         let joiners = self
@@ -256,7 +260,7 @@ impl Door {
             .collect()
     }
 
-    /// Follows this member's way into the group.
+    /// Watches this member's progress in joining the group.
     pub fn status(&self) -> watch::Receiver<GroupStatus> {
         self.shared.status.subscribe()
     }

@@ -1,5 +1,4 @@
-//! Who may be in the group: the checked member list, what each has in the place for its data, and
-//! how far this member is on its way in. The way in itself is `door`.
+//! Raft group membership: the validated member list, group formation and joining.
 
 mod door;
 
@@ -14,37 +13,37 @@ use super::types::Identity;
 pub(super) use door::Doorway;
 pub use door::{Door, Offer, Told};
 
-/// One member as this member's config file lists it.
+/// A member as listed in the config file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedMember {
-    /// Name.
+    /// The member's name.
     pub name: MemberName,
-    /// Where its gRPC listens, `host:port`.
+    /// The gRPC address, as `host:port`.
     pub address: String,
     /// Database or witness.
     pub kind: MemberKind,
 }
 
-/// What is in the place for the data directory.
+/// The state of a member's data directory before it joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataDir {
-    /// A witness has none.
+    /// A witness has no data directory.
     None,
-    /// Nothing is there.
+    /// The directory is empty or missing.
     Empty,
-    /// A database that becomes the cluster's first data.
+    /// An existing database that can bootstrap the cluster.
     Adoptable {
-        /// Which database system.
+        /// The database's system identifier.
         system_identifier: u64,
     },
-    /// A standby that is taken over, after the member that brings its primary.
+    /// A standby that is taken over after its primary.
     Standby {
-        /// Of which database system.
+        /// The database's system identifier.
         system_identifier: u64,
     },
-    /// It carries the id of a cluster of ours.
+    /// The directory is already marked as managed by `clusterd`.
     Ours,
-    /// Something else is there.
+    /// The directory contains something else.
     Foreign,
 }
 
@@ -54,7 +53,7 @@ pub(super) const ADOPTABLE: &str = "adoptable";
 pub(super) const STANDBY: &str = "standby";
 
 impl DataDir {
-    /// The word on the wire.
+    /// The value on the wire.
     pub fn word(self) -> &'static str {
         match self {
             DataDir::None => "none",
@@ -66,7 +65,7 @@ impl DataDir {
         }
     }
 
-    /// The database system it holds, where that matters to the others.
+    /// The system identifier of a database that is being adopted.
     pub fn system_identifier(self) -> Option<u64> {
         match self {
             DataDir::Adoptable { system_identifier } | DataDir::Standby { system_identifier } => {
@@ -77,58 +76,59 @@ impl DataDir {
     }
 }
 
-/// Why this member cannot take part in forming at all.
+/// Why the member list is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupError {
     /// The list does not contain this member.
-    #[error("members: `{own}` is not in its own list (add it, the same on every member)")]
+    #[error("members: this member (`{own}`) is not listed; add it, and use the same list on every \
+     member")]
     NotListed {
         /// This member.
         own: String,
     },
-    /// A name or an address is there twice.
+    /// A name or address is listed twice.
     #[error("members: `{what}` is listed twice")]
     Twice {
         /// The name or address.
         what: String,
     },
-    /// Two voters: losing either stops the cluster.
+    /// With two voters, losing either one stops the cluster.
     #[error(
-        "members: two members without a witness cannot fail over, because one alone has no \
-         majority (add a witness, or accept it with --accept-no-failover)"
+        "members: two members cannot fail over, because one alone is not a majority; add a \
+         witness, or pass --accept-no-failover"
     )]
     NoFailover,
-    /// Only witnesses.
-    #[error("members: no member of the list has a PostgreSQL")]
+    /// All members are witnesses.
+    #[error("members: at least one member must run PostgreSQL, but all are witnesses")]
     OnlyWitnesses,
 }
 
-/// How far this member is on its way into the group.
+/// This member's progress in joining the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum GroupStatus {
     /// The store is not open yet.
     #[default]
     Starting,
-    /// Not a member yet; the sentence says what it waits for.
+    /// Not a member yet; the message says what it is waiting for.
     Waiting(String),
     /// Member of a cluster.
     Member(Identity),
 }
 
-/// A member with an empty store that asked to be let in.
+/// A member with an empty store that has asked to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joiner {
-    /// Its name.
+    /// The member's name.
     pub name: MemberName,
-    /// Where its gRPC listens.
+    /// The member's gRPC address.
     pub address: String,
-    /// Database or witness, as it says.
+    /// Database or witness, as reported by the member.
     pub kind: String,
-    /// When it last asked.
+    /// The time of its last request.
     pub heard: Instant,
 }
 
-/// The sorted, checked member list of the config file.
+/// The sorted, validated member list from the config file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberList {
     members: Vec<ListedMember>,
@@ -136,9 +136,10 @@ pub struct MemberList {
 }
 
 impl MemberList {
-    /// Checks and sorts the list.
+    /// Validates and sorts the list.
     ///
     /// # Errors
+    ///
     /// [`GroupError`].
     pub fn new(
         own: &MemberName,
@@ -146,8 +147,8 @@ impl MemberList {
         accept_no_failover: bool,
     ) -> Result<MemberList, GroupError> {
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        for (place, member) in members.iter().enumerate() {
-            for other in &members[place + 1..] {
+        for (index, member) in members.iter().enumerate() {
+            for other in &members[index + 1..] {
                 if other.name == member.name {
                     return Err(GroupError::Twice {
                         what: member.name.to_string(),
@@ -167,7 +168,7 @@ impl MemberList {
         }
         let witnesses = members
             .iter()
-            .filter(|m| m.kind == MemberKind::Witness)
+            .filter(|member| member.kind == MemberKind::Witness)
             .count();
         if witnesses == members.len() {
             return Err(GroupError::OnlyWitnesses);
@@ -179,25 +180,25 @@ impl MemberList {
         Ok(MemberList { members, hash })
     }
 
-    /// By name.
+    /// The members, sorted by name.
     pub fn members(&self) -> &[ListedMember] {
         &self.members
     }
 
-    /// The same on every member whose list is the same.
+    /// A hash for comparing the list between members.
     pub fn hash(&self) -> &str {
         &self.hash
     }
 
-    /// The first Raft id of `name`: its place, from 1.
+    /// The initial Raft node id of `name`: its 1-based position in the list.
     pub fn place_of(&self, name: &MemberName) -> Option<u64> {
         (1..)
             .zip(&self.members)
             .find(|(_, member)| member.name == *name)
-            .map(|(place, _)| place)
+            .map(|(index, _)| index)
     }
 
-    /// The member that coordinates the forming.
+    /// The member that coordinates group formation.
     pub fn first(&self) -> &MemberName {
         &self.members[0].name
     }
