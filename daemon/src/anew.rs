@@ -1,8 +1,8 @@
-//! The config file, secrets and certificates are read again: this process begins anew, with the files as they are now.
+//! Reloads the configuration, secrets and certificates by re-executing the daemon.
 //!
-//! There is one way for every key, and it is a restart, which interrupts no session. The surprise is that the process
-//! stays the same for whoever supervises it: the new program takes its place. What will not do is found out before, by
-//! the check of any start, and then nothing changes.
+//! Every key is reloaded the same way, by a restart that interrupts no PostgreSQL session. `exec`
+//! keeps the process id, so the service manager does not notice. The files are validated first with
+//! `--check-config`; if they are invalid, nothing changes.
 
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,10 +14,10 @@ use std::time::Duration;
 use anyhow::Context;
 use clusterd_guard::sys;
 
-/// Reading a few files. Judgement: a disk that stands still must not keep SIGTERM waiting for long.
+/// Timeout for validating the files. Short, so that a stalled disk does not delay SIGTERM for long.
 const CHECK_LIMIT: Duration = Duration::from_secs(10);
 
-/// What is run in the place of this process, and what was read when it began.
+/// The command line to re-execute, and the state of the configuration files at startup.
 #[derive(Clone, Debug)]
 pub struct Anew {
     program: PathBuf,
@@ -26,42 +26,42 @@ pub struct Anew {
     read: Vec<Option<Print>>,
 }
 
-/// Which file it is, and as of when: device, inode, size, time of its last change.
+/// Identifies a version of a file: device, inode, size, mtime seconds and nanoseconds.
 type Print = (u64, u64, u64, i64, i64);
 
 fn prints(sources: &[PathBuf]) -> Vec<Option<Print>> {
-    let print = |path: &PathBuf| {
-        let facts = std::fs::metadata(path).ok()?;
-        let changed = (facts.mtime(), facts.mtime_nsec());
-        Some((facts.dev(), facts.ino(), facts.size(), changed.0, changed.1))
+    let fingerprint = |path: &PathBuf| {
+        let metadata = std::fs::metadata(path).ok()?;
+        let changed = (metadata.mtime(), metadata.mtime_nsec());
+        Some((metadata.dev(), metadata.ino(), metadata.size(), changed.0, changed.1))
     };
-    sources.iter().map(print).collect()
+    sources.iter().map(fingerprint).collect()
 }
 
 impl Anew {
-    /// Remembers this process, and the files that it was configured by. Called as the user that it runs as: what that
-    /// user cannot look at never counts as changed.
+    /// Records the command line and the current state of the configuration files. Call it after
+    /// dropping privileges: a file that this user cannot stat never counts as changed.
     ///
     /// # Errors
-    /// The system does not say which program this is.
+    /// The path of the running executable is unknown.
     pub fn remember(sources: Vec<PathBuf>) -> anyhow::Result<Anew> {
         Ok(Anew {
-            program: std::env::current_exe().context("find this program's own file")?,
+            program: std::env::current_exe().context("could not determine the path of the clusterd executable")?,
             arguments: std::env::args_os().skip(1).collect(),
             read: prints(&sources),
             sources,
         })
     }
 
-    /// Whether a file is another one than when this process began.
+    /// Whether any of the files has changed since startup.
     pub fn is_wanted(&self) -> bool {
         prints(&self.sources) != self.read
     }
 
-    /// Whether the next life would start.
+    /// Validates the files by running the executable with `--check-config`.
     ///
     /// # Errors
-    /// Every problem of the files, in words.
+    /// A description of every problem found.
     pub async fn check(&self) -> Result<(), String> {
         let mut command = tokio::process::Command::new(&self.program);
         command
@@ -69,32 +69,34 @@ impl Anew {
             .arg("--check-config")
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        // Secrets may be root's.
+        // Secret files may be readable only by root.
         sys::own_session_as_root(command.as_std_mut());
-        let said = tokio::time::timeout(CHECK_LIMIT, command.output()).await;
-        let said = said
-            .map_err(|_elapsed| format!("the files could not be read within {CHECK_LIMIT:?}"))?
+        let output = tokio::time::timeout(CHECK_LIMIT, command.output()).await;
+        let output = output
+            .map_err(|_elapsed| format!("could not read the configuration files within {CHECK_LIMIT:?}"))?
             .map_err(|error| format!("could not run {}: {error}", self.program.display()))?;
-        match said.status.success() {
+        match output.status.success() {
             true => Ok(()),
             false => {
-                let text = String::from_utf8_lossy(&said.stderr);
+                let text = String::from_utf8_lossy(&output.stderr);
                 Err(text.trim().trim_start_matches("clusterd: ").to_owned())
             }
         }
     }
 
-    /// Puts the new program in the place of this one; PostgreSQL goes on under its guard. Where that fails this process
-    /// ends, as it may be root again, and whoever supervises it starts the next one.
+    /// Replaces this process with a new instance; PostgreSQL keeps running under the guard. If
+    /// `exec` fails the process exits, because it may have regained root, and the service manager
+    /// restarts it.
     pub fn begin_or_end(&self) -> ! {
         tracing::info!(
-            "begins anew with its files as they are now; PostgreSQL goes on under its guard"
+            "re-executing clusterd to reload the configuration; PostgreSQL keeps running \
+             under the guard"
         );
         let mut command = std::process::Command::new(&self.program);
         command.args(&self.arguments);
         sys::in_place_as_root(&mut command);
         let error = command.exec();
-        eprintln!("clusterd: could not begin anew: {error}");
+        eprintln!("clusterd: could not re-execute: {error}");
         std::process::exit(74);
     }
 }
@@ -105,17 +107,17 @@ mod tests {
 
     #[test]
     fn a_file_that_was_replaced_written_or_removed_is_another_one() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("clusterd.toml");
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("clusterd.toml");
         std::fs::write(&path, "one").expect("written");
-        let missing = folder.path().join("missing");
-        let anew = Anew::remember(vec![path.clone(), missing]).expect("a program");
-        assert!(!anew.is_wanted());
-        let other = folder.path().join("other");
+        let missing = dir.path().join("missing");
+        let reexec = Anew::remember(vec![path.clone(), missing]).expect("executable path");
+        assert!(!reexec.is_wanted());
+        let other = dir.path().join("other");
         std::fs::write(&other, "two").expect("written");
         std::fs::rename(&other, &path).expect("replaced");
-        assert!(anew.is_wanted());
+        assert!(reexec.is_wanted());
         std::fs::remove_file(&path).expect("removed");
-        assert!(anew.is_wanted());
+        assert!(reexec.is_wanted());
     }
 }

@@ -1,5 +1,7 @@
-//! The board: what the edges (HTTP, gRPC, metrics) may see of this member. The loops write it, the
-//! edges read the newest copy and never wait for PostgreSQL, the disk or Raft.
+//! This member's view of the cluster, as served by HTTP, gRPC and the metrics.
+//!
+//! The control loops publish it. Request handlers read the latest copy and never wait for
+//! PostgreSQL, the disk or Raft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,119 +19,119 @@ use clusterd_guard::mutants::{self, Mutant};
 
 use crate::callbacks::Told;
 
-/// What this member knows of its Raft group.
+/// This member's view of its Raft group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RaftBoard {
-    /// Own id; none before the group formed or while waiting to be replaced.
+    /// This member's node id; `None` before the group has formed or while waiting to be replaced.
     pub me: Option<NodeId>,
     /// Current term.
     pub term: u64,
-    /// The leader as known here.
+    /// The last known leader.
     pub leader: Option<NodeId>,
-    /// This process leads and is ready to answer and decide.
+    /// Whether this process is the leader and is ready to renew leases and make decisions.
     pub is_ready_leader: bool,
-    /// Voters.
+    /// The voting members.
     pub voters: Vec<NodeId>,
-    /// Since a quorum last acknowledged this leader, when leading.
+    /// On the leader, the time since a quorum last acknowledged it.
     pub quorum_age: Option<Duration>,
     /// Elections this process has won.
     pub elections_won: u64,
-    /// Renewals refused by this process.
+    /// Lease renewals refused by this process.
     pub renewals_refused: u64,
 }
 
-/// One rule's last word.
+/// The latest outcome of one decision rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerdictLine {
     /// The rule's name (`failover`, `switchover`, …) or `member`.
     pub rule: String,
-    /// Stable code of the reason.
+    /// Stable reason code.
     pub code: String,
-    /// The sentence for people.
+    /// Human-readable explanation.
     pub text: String,
-    /// Since when it has been the same.
+    /// When the outcome last changed.
     pub since: Moment,
 }
 
-/// Everything the edges may see. Cheap to clone (`Arc` inside where it is large).
+/// A snapshot of everything that the APIs may report. Cheap to clone: large fields are in an `Arc`.
 #[derive(Clone, Debug)]
 pub struct Board {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// The applied truth.
+    /// The replicated cluster state as applied on this member.
     pub state: Arc<ClusterState>,
-    /// Its log index.
+    /// Log index of `state`.
     pub applied_index: u64,
-    /// Times in force.
+    /// Lease timing in effect.
     pub times: LeaseTimes,
-    /// Raft.
+    /// State of the Raft group.
     pub raft: RaftBoard,
-    /// Own report, as last sent.
+    /// This member's report, as last sent.
     pub own: MemberReport,
-    /// When the member's loop last turned; `/liveness` asks.
+    /// When the member loop last ran; used by `/liveness`.
     pub refreshed_at: Moment,
-    /// When PostgreSQL last answered an observation.
+    /// When PostgreSQL last answered a status query.
     pub postgres_answered_at: Option<Moment>,
-    /// Every member's newest report as merged by the leader (ages as of `merged_at`).
+    /// Every member's latest report as merged by the leader (ages as of `merged_at`).
     pub reports: Arc<BTreeMap<MemberName, Seen>>,
-    /// When `reports` was taken over.
+    /// When `reports` was received.
     pub merged_at: Moment,
-    /// The leader's verdicts (merged view), and this member's own as the last line.
+    /// The leader's verdicts, followed by this member's own as the last entry.
     pub verdicts: Vec<VerdictLine>,
-    /// What the host did not grant: real-time priority, locked memory, cgroup …
+    /// Resources that the host denied: real-time priority, locked memory, cgroup and so on.
     pub not_granted: Vec<String>,
-    /// How the last failover went, on the member that leads: its duration from Revoke to Activate.
+    /// Duration of the last failover from `Revoke` to `Activate`, as measured by the leader.
     pub last_failover: Option<Duration>,
     /// Failovers seen by this process, by reason code.
     pub failovers: BTreeMap<String, u64>,
-    /// How this member's own callbacks have gone.
+    /// Results of this member's callbacks.
     pub callbacks: Vec<Told>,
-    /// Copies of the repository that this member keeps.
+    /// Repository mirrors maintained by this member.
     pub copies: Vec<RepositoryCopy>,
-    /// Hosts with an empty store that ask to be let in.
+    /// Hosts with an empty Raft store that have asked to join.
     pub joiners: Vec<Joiner>,
 }
 
-/// How the copying of the repository to another one goes.
+/// State of one mirror of the backup repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepositoryCopy {
-    /// The other one.
+    /// The destination repository.
     pub repository: String,
-    /// When everything was there last; none: not yet. Unix time in milliseconds.
+    /// When the mirror was last complete, as Unix time in milliseconds; `None` if it never was.
     pub copied_unix_ms: Option<u64>,
-    /// Why the newest attempt failed, if it did.
+    /// The error of the latest attempt, if it failed.
     pub failure: Option<String>,
-    /// When it was tried last.
+    /// Time of the latest attempt.
     pub since: Moment,
 }
 
-/// A host that belongs to no cluster yet, and has been told of this one.
+/// A host that belongs to no cluster yet and is configured to join this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joiner {
-    /// Its name, as its own config file says.
+    /// The member name from its configuration file.
     pub name: MemberName,
-    /// Where its gRPC listens.
+    /// Its gRPC address.
     pub peer: String,
-    /// Whether it has a PostgreSQL.
+    /// Database member or witness.
     pub kind: MemberKind,
 }
 
-/// The lease as the edges read it: never older than the last move of the deadline, whatever the
-/// loops do. Filled by the lease thread.
+/// Read access to the lease. The lease thread updates it directly, so it is current even when the
+/// control loops stall.
 pub trait LeaseView: Send + Sync {
-    /// The lease held now.
+    /// The lease currently held.
     fn holder(&self) -> Holder;
-    /// This host's clock.
+    /// The current time on this host's boot clock.
     fn now(&self) -> Moment;
-    /// From the start of this process to its first confirmed renewal.
+    /// Time from process start to the first confirmed renewal.
     fn first_renewal(&self) -> Option<Duration>;
 }
 
 impl Board {
-    /// Asks one of the core's questions about the cluster as this board shows it at `now`.
-    pub fn look<T>(&self, now: Moment, ask: impl FnOnce(&ClusterView) -> T) -> T {
+    /// Evaluates a core query against the cluster view at `now`.
+    pub fn look<T>(&self, now: Moment, query: impl FnOnce(&ClusterView) -> T) -> T {
         let since_merged = now.since(self.merged_at);
-        let told = self.reports.iter().map(|(name, seen)| {
+        let reported = self.reports.iter().map(|(name, seen)| {
             let seen = Seen {
                 report: seen.report.clone(),
                 age: seen.age + since_merged,
@@ -140,34 +142,34 @@ impl Board {
             report: self.own.clone(),
             age: Duration::ZERO,
         };
-        let reports = told.chain([(self.me.clone(), own)]).collect();
-        let nothing_asked = BTreeMap::new();
+        let reports = reported.chain([(self.me.clone(), own)]).collect();
+        let no_requests = BTreeMap::new();
         let leader = self.raft.leader.unwrap_or(NodeId(0));
         let voters = &self.raft.voters;
-        ask(&ClusterView::settled(
+        query(&ClusterView::settled(
             leader,
             &self.state,
             &reports,
             voters,
-            &nothing_asked,
+            &no_requests,
         ))
     }
 
-    /// Whether every member that is heard knows the catalogue of backups.
+    /// Whether every member that has reported supports the backup catalog.
     pub fn know_catalogue(&self) -> bool {
-        let mut told = self.reports.values();
-        told.all(|seen| seen.report.health.knows_catalogue)
+        let mut reports = self.reports.values();
+        reports.all(|seen| seen.report.health.knows_catalogue)
     }
 
-    /// What is known of the archive, and who looked last: the newest that any member tells.
+    /// The latest archive audit reported by any member, and the member that ran it.
     pub fn audit(&self) -> Option<(&MemberName, ArchiveAudit)> {
-        let told = self.reports.iter().filter(|(name, _)| **name != self.me);
-        let told = told.map(|(name, seen)| (name, &seen.report));
-        let all = told.chain([(&self.me, &self.own)]);
-        ArchiveAudit::newest(all.filter_map(|(name, it)| Some((name, it.health.audit.as_ref()?))))
+        let others = self.reports.iter().filter(|(name, _)| **name != self.me);
+        let others = others.map(|(name, seen)| (name, &seen.report));
+        let all = others.chain([(&self.me, &self.own)]);
+        ArchiveAudit::newest(all.filter_map(|(name, report)| Some((name, report.health.audit.as_ref()?))))
     }
 
-    /// The newest file of which the primary's server was told that it is archived.
+    /// The latest WAL file that was reported to the primary as archived.
     pub fn newest_archived(&self) -> Option<&str> {
         let holder = &self.state.granted()?.holder;
         let report = match *holder == self.me {
@@ -177,16 +179,16 @@ impl Board {
         report.health.archive.as_ref()?.newest.as_deref()
     }
 
-    /// Whether this member serves as primary at `now`: lease, activation, a recent answer of
-    /// PostgreSQL and an open gate, all four [G7].
+    /// Whether this member is serving as the primary. Requires a valid lease, an activated epoch, a
+    /// recent answer from PostgreSQL and a `pg_hba.conf` that admits clients.
     pub fn serves_as_primary(&self, lease: &dyn LeaseView) -> bool {
         let now = lease.now();
-        let Some(reign) = self.state.granted() else {
+        let Some(epoch_state) = self.state.granted() else {
             return false;
         };
-        reign.holder == self.me
-            && reign.is_activated
-            && (lease.holder().may_serve(reign.epoch, now, &self.times)
+        epoch_state.holder == self.me
+            && epoch_state.is_activated
+            && (lease.holder().may_serve(epoch_state.epoch, now, &self.times)
                 || mutants::is_on(Mutant::ServesByRole))
             && self.is_open_primary()
             && self
@@ -194,44 +196,44 @@ impl Board {
                 .is_some_and(|at| now.since(at) < Duration::from_secs(1))
     }
 
-    /// Whether clients are let in: a balancer that is told of a primary sends them at once.
+    /// Whether clients are admitted. A load balancer routes to a primary as soon as it is reported.
     fn is_open_primary(&self) -> bool {
         let postgres = &self.own.postgres;
         matches!(postgres, PostgresStatus::Primary(primary) if primary.is_open)
     }
 }
 
-/// Why a proposal did not come through.
+/// Why a proposal failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// The truth refused it; nothing changed.
+    /// The state machine rejected the command; nothing changed.
     #[error("{0}")]
     Rejected(Rejected),
-    /// No leader is known or it could not be reached; nothing was proposed.
-    #[error("no leader can be reached: {0}")]
+    /// The leader is unknown or unreachable; nothing was proposed.
+    #[error("could not reach the Raft leader: {0}")]
     NoLeader(String),
-    /// It was proposed; whether it was committed is unknown.
-    #[error("timed out; whether it was done is unknown")]
+    /// The command was proposed, but it is unknown whether it was committed.
+    #[error("timed out; the change may or may not have been applied")]
     Unknown,
 }
 
-/// What the members' PostgreSQL say to settings that somebody asks for.
+/// Result of validating proposed settings against each member's PostgreSQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tried {
-    /// What would not be taken, a sentence each.
+    /// One message for each rejected value.
     pub problems: Vec<String>,
-    /// Who could not be asked, and why.
+    /// The members that could not be asked, each with the cause.
     pub not_tried: Vec<String>,
 }
 
-/// Asks every member's PostgreSQL before anything is proposed.
+/// Validates settings against every member's PostgreSQL before they are proposed.
 #[async_trait]
 pub trait TrySettings: Send + Sync {
-    /// Takes a moment; changes nothing.
+    /// Asks all members and waits for their answers; changes nothing.
     async fn try_settings(&self, settings: &Settings) -> Tried;
 }
 
-/// Proposes a command, forwarding it to the leader when this member does not lead.
+/// Proposes a command, forwarding it if this member is not the leader.
 #[async_trait]
 pub trait Propose: Send + Sync {
     /// Returns once the command is applied at the leader.
@@ -241,16 +243,16 @@ pub trait Propose: Send + Sync {
 /// Whether a member could be promoted now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Who.
+    /// The member's name.
     pub member: MemberName,
-    /// Why not; empty when it could.
+    /// Why it cannot be promoted; empty if it can.
     pub reasons: Vec<String>,
 }
 
-/// What the cluster would decide if something happened; the decision's own code, asked ahead.
+/// Predicts the outcome of a failover by running the real decision code.
 pub trait Foresight: Send + Sync {
-    /// "If the primary died now …": codes and sentences.
-    fn explain(&self, board: &Board) -> Vec<(String, String)>;
+    /// What would happen if the primary failed now, as pairs of reason code and message.
+    fn explain(&self, status: &Board) -> Vec<(String, String)>;
     /// Every member that is not the primary, best candidate first.
-    fn candidates(&self, board: &Board) -> Vec<Candidate>;
+    fn candidates(&self, status: &Board) -> Vec<Candidate>;
 }

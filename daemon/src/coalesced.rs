@@ -1,8 +1,9 @@
-//! Timers that are coalesced: on one thread, waits that need not be exact end together.
+//! Coalesced timers: inexact waits on the same thread expire together.
 //!
-//! A wake-up costs an idle daemon more than what it then does. tokio keeps its timers in slots of 64 ms and, when anything
-//! in a slot is due, also wakes at the slot's start. A wait that ends exactly there costs one wake-up, any other up to
-//! two: a third of an idle leader's were for nothing.
+//! For an idle daemon a wake-up costs more than the work that follows. Tokio keeps timers in 64 ms
+//! slots and also wakes at the start of any slot that holds a timer. A wait that ends on a slot
+//! boundary costs one wake-up, any other up to two. Aligning them saves a third of an idle leader's
+//! wake-ups.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -14,55 +15,57 @@ use tokio::time::{Instant, Interval, Sleep};
 const SLOT: u64 = 64;
 
 thread_local! {
-    /// When the slots of this thread's runtime began.
+    /// Start of the first timer slot of this thread's runtime.
     static BEGIN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// A runtime for one thread, and since when its timers count.
+/// Builds a single-threaded runtime and returns it with the origin of its timer slots.
 ///
 /// # Errors
-/// As tokio's builder.
+/// Tokio could not build the runtime.
 pub fn runtime() -> std::io::Result<(Runtime, Instant)> {
-    let begin = Instant::now();
+    let origin = Instant::now();
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    Ok((runtime, begin))
+    Ok((runtime, origin))
 }
 
-/// This thread runs the runtime whose timers count from `begin`. Without this call waits are exact.
-pub fn count_from(begin: Instant) {
-    BEGIN.set(Some(begin));
+/// Declares that this thread drives the runtime whose timer origin is `origin`. Without this call,
+/// waits are exact.
+pub fn count_from(origin: Instant) {
+    BEGIN.set(Some(origin));
 }
 
-/// When a wait of `wait` from now on ends: up to 64 ms earlier, together with others, but after half of it at least. For
-/// loops that look again anyway.
+/// The deadline for a wait of about `wait`: up to 64 ms early so that it falls on a slot boundary,
+/// but after at least half of `wait`. For polling loops that tolerate an early wake-up.
 pub fn after(wait: Duration) -> Instant {
     let now = Instant::now();
-    let earlier = BEGIN.get().map(|begin| meeting(begin, now + wait));
+    let earlier = BEGIN.get().map(|origin| meeting(origin, now + wait));
     earlier
         .filter(|end| *end > now + wait / 2)
         .unwrap_or(now + wait)
 }
 
-/// Ends at [`after`].
+/// Sleeps until the deadline given by [`after`].
 pub fn sleep(wait: Duration) -> Sleep {
     tokio::time::sleep_until(after(wait))
 }
 
-/// Ticks at once and then about every `period`, together with others. For periods of half a second and more.
+/// Ticks immediately and then about every `period`, on slot boundaries. For periods of at least
+/// half a second.
 pub fn interval(period: Duration) -> Interval {
     let whole = rounded(period);
-    let next = BEGIN.get().map_or_else(Instant::now, |begin| {
-        let since = Instant::now().saturating_duration_since(begin);
-        begin + whole * u32::try_from(since.as_millis() / whole.as_millis()).unwrap_or(0)
+    let next = BEGIN.get().map_or_else(Instant::now, |origin| {
+        let since = Instant::now().saturating_duration_since(origin);
+        origin + whole * u32::try_from(since.as_millis() / whole.as_millis()).unwrap_or(0)
     });
     tokio::time::interval_at(next, whole)
 }
 
-/// The newest start of a slot that is not after `deadline`.
-fn meeting(begin: Instant, deadline: Instant) -> Instant {
-    let since = deadline.saturating_duration_since(begin).as_millis();
+/// The latest slot boundary at or before `deadline`.
+fn meeting(origin: Instant, deadline: Instant) -> Instant {
+    let since = deadline.saturating_duration_since(origin).as_millis();
     let slots = u64::try_from(since).unwrap_or(u64::MAX) / SLOT;
-    begin + Duration::from_millis(slots * SLOT)
+    origin + Duration::from_millis(slots * SLOT)
 }
 
 /// The nearest whole number of slots, at least one.
@@ -81,9 +84,9 @@ mod tests {
 
     #[test]
     fn waits_end_where_slots_begin_and_never_later_than_asked() {
-        let begin = Instant::now();
+        let origin = Instant::now();
         for (asked, ends) in [(64, 64), (127, 64), (128, 128), (1_000, 960), (10, 0)] {
-            assert_eq!(meeting(begin, begin + ms(asked)), begin + ms(ends));
+            assert_eq!(meeting(origin, origin + ms(asked)), origin + ms(ends));
         }
         assert_eq!(rounded(ms(500)), ms(512));
         assert_eq!(rounded(ms(1_000)), ms(1_024));
@@ -92,20 +95,20 @@ mod tests {
 
     #[test]
     fn waits_of_one_thread_end_together() {
-        let (runtime, begin) = runtime().expect("a runtime");
-        count_from(begin);
+        let (runtime, origin) = runtime().expect("a runtime");
+        count_from(origin);
         let ends = runtime.block_on(async {
             let mut tick = interval(ms(256));
             tick.tick().await;
             let now = Instant::now();
             let short = after(ms(4));
-            assert!(short >= now + ms(2), "half as long as asked at least");
+            assert!(short >= now + ms(2), "must wait at least half the requested time");
             assert!(short <= Instant::now() + ms(4));
             [after(ms(300)), after(ms(330)), tick.tick().await]
         });
         for end in ends {
-            let since = end.duration_since(begin).as_micros();
-            assert_eq!(since % 64_000, 0, "{since} µs after the runtime began");
+            let since = end.duration_since(origin).as_micros();
+            assert_eq!(since % 64_000, 0, "{since} µs after the runtime started");
         }
     }
 }

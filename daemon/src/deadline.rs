@@ -1,5 +1,6 @@
-//! The lease thread's own connection to the guard: arm, stop, ask what is armed. Blocking, bounded,
-//! and reconnecting by itself; it shares nothing with the runtime.
+//! The lease thread's connection to the guard, used to set the kill deadline and stop PostgreSQL.
+//!
+//! Calls block with a timeout and reconnect as needed. Nothing is shared with the async runtime.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,19 +13,19 @@ use clusterd_guard::protocol::{Arm, RefusalCode, Request, Status, StopMode};
 use crate::guard_client::{ConnectionError, GuardConnection};
 use crate::lease::DeadlineGuard;
 
-/// The lease thread waits no longer than this for the guard, so that renewals go on.
+/// Timeout for a guard call; short, so that renewals continue while the guard is slow.
 const LIMIT: Duration = Duration::from_millis(100);
 
-/// A connection that is made when needed.
+/// A lazily opened connection to the guard.
 pub struct GuardDeadline {
     socket: PathBuf,
     connection: Option<GuardConnection>,
-    /// The set that took the last deadline.
+    /// The process set that was last armed.
     set_id: Option<u64>,
 }
 
 impl GuardDeadline {
-    /// Names the socket; connects at the first use.
+    /// Creates the client; it connects on first use.
     pub fn new(socket: PathBuf) -> GuardDeadline {
         GuardDeadline {
             socket,
@@ -42,7 +43,7 @@ impl GuardDeadline {
             None => GuardConnection::connect(&self.socket, LIMIT)?,
         };
         let answer = call(&mut connection);
-        // Only a connection that is in step is kept.
+        // After any other error, requests and answers may be out of step: drop the connection.
         if matches!(answer, Ok(_) | Err(ConnectionError::Refused(_))) {
             self.connection = Some(connection);
         }
@@ -64,13 +65,13 @@ impl GuardDeadline {
 
 impl DeadlineGuard for GuardDeadline {
     fn arm(&mut self, epoch: Epoch, valid_until: Moment, kill_at: Moment) -> Result<(), String> {
-        let mut is_second = false;
+        let mut is_retry = false;
         loop {
             let set_id = match self.set_id {
                 Some(set_id) => set_id,
                 None => match self.running_set()? {
                     Some(set_id) => *self.set_id.insert(set_id),
-                    // Nothing runs, so there is nothing to kill.
+                    // PostgreSQL is not running, so there is nothing to kill.
                     None => return Ok(()),
                 },
             };
@@ -83,14 +84,14 @@ impl DeadlineGuard for GuardDeadline {
             match self.ask(|connection| connection.arm(arm)) {
                 Ok(_) => return Ok(()),
                 Err(ConnectionError::Refused(refusal))
-                    if !is_second
+                    if !is_retry
                         && matches!(
                             refusal.code,
                             RefusalCode::NoSuchSet | RefusalCode::NoPostmaster
                         ) =>
                 {
                     self.set_id = None;
-                    is_second = true;
+                    is_retry = true;
                 }
                 Err(error) => {
                     self.set_id = None;

@@ -1,5 +1,5 @@
-//! What the daemons of one cluster say to each other besides Raft: the types both ends share, and
-//! the trait behind which the answering side lives. No transport here.
+//! Messages that members exchange outside Raft, and the trait that answers them. Independent of the
+//! transport.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,42 +12,43 @@ use cluster_core::model::{Epoch, Incarnation, MemberName, MemberReport, RuleId, 
 
 use crate::board::{ProposeError, VerdictLine};
 
-/// The leader's view of all members, as it sends it back to each.
+/// The leader's view of all members, returned in answer to each report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergedView {
-    /// Who leads.
+    /// The leader's name.
     pub leader: MemberName,
-    /// Its term.
+    /// The leader's Raft term.
     pub term: u64,
-    /// Every member's newest report, with its age on the leader's clock when it was sent.
+    /// Every member's latest report, with its age on the leader's clock at the time of sending.
     pub reports: BTreeMap<MemberName, Seen>,
     /// The leader's verdicts.
     pub verdicts: Vec<AgedVerdict>,
-    /// How long the last failover took, if this leader saw one.
+    /// Duration of the last failover, if this leader has seen one.
     pub last_failover: Option<Duration>,
-    /// Failovers this leader saw, by code of the reason.
+    /// Failovers seen by this leader, by reason code.
     pub failovers: BTreeMap<String, u64>,
-    /// The newest log index applied at the leader when it answered.
+    /// The leader's applied log index when it answered.
     pub applied_index: u64,
-    /// A member that had better lead; it calls an election.
+    /// The member that should take over Raft leadership by starting an election.
     pub asked_to_lead: Option<MemberName>,
 }
 
-/// A [`VerdictLine`] on its way: moments of two hosts cannot be compared, ages can.
+/// A [`VerdictLine`] in transit. It carries an age because the boot clocks of two hosts cannot be
+/// compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgedVerdict {
-    /// The rule's name.
+    /// Name of the decision rule.
     pub rule: String,
-    /// Stable code of the reason.
+    /// Stable reason code.
     pub code: String,
-    /// The sentence for people.
+    /// Human-readable explanation.
     pub text: String,
-    /// For how long it has been the same.
+    /// Time since the verdict last changed.
     pub age: Duration,
 }
 
 impl AgedVerdict {
-    /// The line as of `now` on the sender's clock.
+    /// Converts `line` for sending at `now` on the sender's clock.
     pub fn of(line: &VerdictLine, now: Moment) -> AgedVerdict {
         AgedVerdict {
             rule: line.rule.clone(),
@@ -57,7 +58,7 @@ impl AgedVerdict {
         }
     }
 
-    /// The line as it arrived at `now` on the receiver's clock.
+    /// Converts a verdict received at `now` on the receiver's clock.
     pub fn arrived(self, now: Moment) -> VerdictLine {
         VerdictLine {
             rule: self.rule,
@@ -68,60 +69,61 @@ impl AgedVerdict {
     }
 }
 
-/// The member that was asked does not lead.
+/// The called member is not the Raft leader.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct NotLeader {
-    /// Who leads, if known.
+    /// The current leader, if known.
     pub leader: Option<MemberName>,
-    /// A sentence.
+    /// Human-readable explanation.
     pub why: String,
 }
 
-/// The holder asks for its lease to be renewed.
+/// A request from the lease holder to renew its lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RenewRequest {
-    /// The holder.
+    /// The lease holder.
     pub member: MemberName,
     /// The epoch it holds.
     pub epoch: Epoch,
-    /// The life of its data directory.
+    /// Incarnation of the holder's data directory.
     pub incarnation: Incarnation,
-    /// Boot id, daemon start and counter: no two attempts share one. Repeated in the answer.
+    /// Unique id of this attempt (boot id, daemon start and counter), echoed in the answer.
     pub attempt: String,
 }
 
-/// What the leader says to a renewal.
+/// The leader's answer to a renewal request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RenewAnswer {
-    /// Confirmed by a quorum after the request had arrived.
+    /// A quorum confirmed the leader after the request arrived.
     Confirmed {
-        /// D, counted by the holder from the moment before it asked.
+        /// Lease duration. The holder counts it from just before it sent the request.
         lease: Duration,
-        /// The newest rule number given.
+        /// The id of the latest sync quorum.
         newest_rule: RuleId,
     },
-    /// Not confirmed.
+    /// The lease was not renewed.
     Refused {
         /// `not-leader`, `not-ready`, `no-quorum`, `revoked`, `wrong-epoch`, `wrong-holder`,
         /// `wrong-incarnation`.
         code: String,
-        /// The newest epoch, when newer than the one asked for.
+        /// The current epoch, if newer than the requested one.
         newer_epoch: Option<Epoch>,
-        /// Who leads, when known.
+        /// The current leader, if known.
         leader: Option<MemberName>,
     },
 }
 
-/// The answering side of the peer service; implemented over the cluster's store.
+/// Server side of the peer service, implemented on top of the cluster store.
 #[async_trait]
 pub trait PeerBackend: Send + Sync {
-    /// Takes a member's report and answers with the merged view; only a leader can.
+    /// Accepts a member's report and returns the merged view. Fails unless this member is the
+    /// leader.
     async fn report(&self, report: MemberReport) -> Result<MergedView, NotLeader>;
-    /// Proposes a member's command here, if this process leads; it is not forwarded a second time.
+    /// Proposes a forwarded command if this member is the leader; never forwards it again.
     async fn propose(&self, from: MemberName, command: Command) -> Result<(), ProposeError>;
     /// Confirms or refuses a renewal.
     async fn renew(&self, request: RenewRequest) -> RenewAnswer;
-    /// What this member's PostgreSQL would not take of these settings; changes nothing.
+    /// Returns the problems that this member's PostgreSQL finds in `settings`; changes nothing.
     async fn try_parameters(&self, settings: Settings) -> Vec<String>;
 }

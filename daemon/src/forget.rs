@@ -1,7 +1,8 @@
-//! `--forget-cluster`: this host knows nothing of its cluster any more. Its PostgreSQL data stays as it is.
+//! `--forget-cluster`: discards this host's cluster membership and leaves the PostgreSQL data
+//! alone.
 //!
-//! Nothing is deleted: the state directory gets another name. Hosts that all have forgotten form a new cluster at their
-//! next start, with the data that they find.
+//! The state directory is renamed, not deleted. Once every member has done this, they form a new
+//! cluster from their existing data at the next start.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -13,19 +14,19 @@ use jiff::Timestamp;
 use crate::config::Config;
 use crate::postgres::OldServer;
 
-/// The state directory's next name. Changes nothing.
+/// Returns the path that the state directory would be renamed to. Changes nothing.
 ///
 /// # Errors
-/// Something of this member still runs, or there is nothing to forget.
+/// A process of this member is still running, or the state directory does not exist.
 pub fn next_name(config: &Config) -> anyhow::Result<PathBuf> {
     let state = &config.state_dir;
     if !state.exists() {
-        bail!("{} is not there: nothing to forget", state.display());
+        bail!("state directory {} does not exist: nothing to forget", state.display());
     }
     let running = running(config)?;
     if !running.is_empty() {
         bail!(
-            "{} still: systemctl stop clusterd clusterd-guard",
+            "{}; stop the services first: systemctl stop clusterd clusterd-guard",
             running.join(" and ")
         );
     }
@@ -34,32 +35,33 @@ pub fn next_name(config: &Config) -> anyhow::Result<PathBuf> {
     Ok(state.with_file_name(format!("{name}.forgotten-{now}")))
 }
 
-/// Gives it the name that was told, if still nothing runs: somebody may have taken long to answer.
+/// Renames the state directory to `target`. Checks again that nothing is running, because the
+/// operator may have taken a long time to confirm.
 ///
 /// # Errors
-/// Something of this member runs again, or the directory cannot be renamed.
-pub fn forget(config: &Config, aside: &Path) -> anyhow::Result<()> {
+/// A process of this member is running, or the directory cannot be renamed.
+pub fn forget(config: &Config, target: &Path) -> anyhow::Result<()> {
     next_name(config)?;
-    std::fs::rename(&config.state_dir, aside).with_context(|| {
-        let (from, to) = (config.state_dir.display(), aside.display());
-        format!("rename {from} to {to} (if it is a mount point, move what is in it)")
+    std::fs::rename(&config.state_dir, target).with_context(|| {
+        let (from, to) = (config.state_dir.display(), target.display());
+        format!("could not rename {from} to {to} (if it is a mount point, move its contents instead)")
     })
 }
 
-/// Daemon, guard and server of this member that live.
+/// One message for each of this member's daemon, guard and PostgreSQL that is running.
 fn running(config: &Config) -> anyhow::Result<Vec<&'static str>> {
     let mut found = Vec::new();
     let bound = std::net::TcpListener::bind(config.listen.grpc);
     if bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
-        found.push("clusterd runs");
+        found.push("clusterd is running");
     }
     if UnixStream::connect(&config.guard.socket).is_ok() {
-        found.push("clusterd-guard runs");
+        found.push("clusterd-guard is running");
     }
     if let Some(postgres) = &config.postgres
         && OldServer::find(&postgres.data_dir)?.is_some()
     {
-        found.push("PostgreSQL runs");
+        found.push("PostgreSQL is running");
     }
     Ok(found)
 }

@@ -1,6 +1,6 @@
-//! Process 1 of a container: the daemon is its child, and it buries everybody else's.
+//! A minimal init for containers: runs the daemon as a child of PID 1 and reaps orphans.
 //!
-//! Whoever loses its parent there becomes a child of process 1, and stays in the process table until that asks for it.
+//! An orphaned process is reparented to PID 1 and remains a zombie until PID 1 waits for it.
 
 use std::process::{Command, ExitCode};
 
@@ -10,7 +10,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-/// What is handed on to the daemon.
+/// Signals forwarded to the daemon.
 const HANDED_ON: [Signal; 6] = [
     Signal::SIGTERM,
     Signal::SIGINT,
@@ -20,43 +20,43 @@ const HANDED_ON: [Signal; 6] = [
     Signal::SIGUSR2,
 ];
 
-/// Whether somebody has to do that here.
+/// Whether this process is PID 1.
 pub fn is_needed() -> bool {
     std::process::id() == 1
 }
 
-/// Runs the same command line as a child until it ends; its exit code.
+/// Runs the same command line as a child and returns its exit code.
 ///
 /// # Errors
-/// It could not be started.
+/// The child could not be started.
 pub fn run() -> anyhow::Result<ExitCode> {
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGCHLD);
     signals.extend(HANDED_ON);
-    // Not lost between two waits; the child begins with none blocked.
-    signals.thread_block().context("block signals")?;
-    let mut words = std::env::args_os();
-    let named = words.next().context("a program without a name")?;
-    let program = std::env::current_exe().unwrap_or_else(|_| named.into());
+    // Blocked signals are not lost between two waits. The child starts with an empty mask.
+    signals.thread_block().context("could not block signals")?;
+    let mut args = std::env::args_os();
+    let argv0 = args.next().context("the command line is empty")?;
+    let program = std::env::current_exe().unwrap_or_else(|_| argv0.into());
     let child = Command::new(program)
-        .args(words)
+        .args(args)
         .spawn()
-        .context("start clusterd as a child of process 1")?;
-    let child = Pid::from_raw(i32::try_from(child.id()).context("a process id")?);
+        .context("could not start clusterd as a child of PID 1")?;
+    let child = Pid::from_raw(i32::try_from(child.id()).context("child process id is out of range")?);
     loop {
-        match signals.wait().context("wait for a signal")? {
+        match signals.wait().context("could not wait for a signal")? {
             Signal::SIGCHLD => {
                 if let Some(code) = bury(child)? {
                     return Ok(ExitCode::from(code));
                 }
             }
-            // It may just have ended.
+            // The child may have just exited.
             other => drop(kill(child, other)),
         }
     }
 }
 
-/// Everybody who has ended; the daemon's code, if it is one of them.
+/// Reaps all exited children. Returns the daemon's exit code if it is among them.
 fn bury(daemon: Pid) -> anyhow::Result<Option<u8>> {
     let mut code = None;
     loop {
@@ -64,13 +64,13 @@ fn bury(daemon: Pid) -> anyhow::Result<Option<u8>> {
             Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return Ok(code),
             Ok(ended) => ended,
             Err(Errno::EINTR) => continue,
-            Err(error) => return Err(error).context("wait for children"),
+            Err(error) => return Err(error).context("could not wait for child processes"),
         };
         match ended {
             WaitStatus::Exited(pid, status) if pid == daemon => {
                 code = Some(u8::try_from(status).unwrap_or(1));
             }
-            // As a shell says it.
+            // The shell convention: 128 plus the signal number.
             WaitStatus::Signaled(pid, signal, _) if pid == daemon => {
                 code = Some(u8::try_from(128 + signal as i32).unwrap_or(1));
             }

@@ -1,5 +1,6 @@
-//! Stands in for the parts that exist only once the group has formed: the listeners are open long
-//! before that, because forming itself goes over them.
+//! A placeholder for the backend, which exists only after the Raft group has formed.
+//!
+//! The listeners open earlier, because the members form the group through them.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,18 +12,18 @@ use crate::board::{Propose, ProposeError, Tried, TrySettings};
 use crate::exchange::{MergedView, NotLeader, PeerBackend, RenewAnswer, RenewRequest};
 use crate::reconcile::backend::Backend;
 
-const NOT_YET: &str = "this member belongs to no cluster yet";
+const NOT_YET: &str = "this member has not joined a cluster yet";
 
-/// The backend, once there is one. Clones are the same.
+/// Forwards calls to the backend once it is set. Clones share the backend.
 #[derive(Clone, Default)]
 pub struct LateBackend {
     inner: Arc<OnceLock<Arc<Backend>>>,
 }
 
 impl LateBackend {
-    /// From now on calls reach `backend`.
+    /// Forwards all further calls to `backend`.
     pub fn set(&self, backend: Arc<Backend>) {
-        // Set once by the runtime; a second call would be a bug and changes nothing.
+        // The runtime calls this once; a second call has no effect.
         let _ = self.inner.set(backend);
     }
 }

@@ -1,9 +1,9 @@
-//! `LeaseKeeper`: the lease of this member, on an OS thread of its own.
+//! Holds and renews this member's primary lease on a dedicated OS thread.
 //!
-//! The thread owns the deadline and a connection to the guard. It reads the clock *before* it posts
-//! a renewal to the runtime, takes the answer, moves the deadline and tells the guard. Nothing in it
-//! waits for the network, the disk or a lock held over I/O. A retry is a new request with an id and
-//! a sending time of its own.
+//! The thread owns the deadline and a connection to the guard. It reads the clock *before* it hands
+//! a renewal to the async runtime; on confirmation it extends the deadline and arms the guard. It
+//! never waits for the network, the disk or a lock held across I/O. A retry is a new request with
+//! its own id and send time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,56 +18,57 @@ use tokio::sync::{mpsc, watch};
 
 use crate::board::LeaseView;
 
-/// Renewals that may be under way at once; older ones are forgotten.
+/// Maximum number of outstanding renewals; older ones are dropped.
 const IN_FLIGHT: usize = 32;
-/// Orders that may wait for the runtime; more means that it is stuck, and a lost order is a lost
-/// renewal, nothing else.
+/// Capacity of the queue to the runtime. A full queue means that the runtime has stalled; dropping
+/// an entry only loses one renewal.
 const ORDERS: usize = 8;
 
-/// A wish to renew that was not repeated for so many leases counts no more: whoever had it looks at
-/// nothing, and a primary that nobody looks at must not be kept.
+/// Renewal stops unless the member loop repeats its request within this many lease durations. A
+/// primary that is no longer monitored must not keep its lease.
 const WISH_LASTS: u32 = 3;
 
 /// SCHED_FIFO priority of the thread, where permitted; below the guard's own.
 const PRIORITY: i32 = 10;
 
-/// What the lease thread asks of the guard. Every call is bounded by the connection's time limit.
+/// The guard operations used by the lease thread. Every call is bounded by the connection's
+/// timeout.
 pub trait DeadlineGuard: Send {
-    /// Sets or extends the deadline of the running process set; nothing happens when none runs.
+    /// Sets or extends the deadline of the running process set; does nothing if none is running.
     ///
     /// # Errors
-    /// A sentence; the lease stands, but a promotion will be refused by the guard.
+    /// The guard was not armed. The lease remains valid, but the guard will refuse a promotion.
     fn arm(&mut self, epoch: Epoch, valid_until: Moment, kill_at: Moment) -> Result<(), String>;
-    /// Asks the postmaster for an immediate stop.
+    /// Requests an immediate shutdown of the postmaster.
     fn stop_now(&mut self) -> Result<(), String>;
-    /// Epoch and end of the lease the running set is armed with.
+    /// The epoch and lease expiry that the running process set is armed with.
     fn armed(&mut self) -> Option<(Epoch, Moment)>;
 }
 
 /// One renewal to be sent by the runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RenewOrder {
-    /// Its own id.
+    /// Unique id of this attempt.
     pub attempt: u64,
-    /// For which epoch.
+    /// The epoch to renew.
     pub epoch: Epoch,
-    /// With which data directory.
+    /// Incarnation of this member's data directory.
     pub incarnation: Incarnation,
 }
 
-/// What became of one renewal.
+/// Result of one renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenewOutcome {
-    /// A quorum-confirmed leader says yes.
+    /// A leader confirmed by a quorum renewed the lease.
     Confirmed {
-        /// D, as the leader counts it.
+        /// Lease duration granted by the leader.
         lease: Duration,
-        /// The newest live rule of the epoch, as the leader knew it then.
+        /// The epoch's latest live sync quorum known to the leader.
         newest_rule: RuleId,
     },
-    /// A ready, confirmed leader says that this member holds nothing.
+    /// A ready, confirmed leader answered that this member does not hold the epoch.
     Refused,
-    /// No leader, no quorum, no answer: nothing is known.
+    /// No leader, no quorum or no answer; the outcome is unknown.
     Failed,
 }
 
@@ -79,7 +80,7 @@ enum Message {
     Stop,
 }
 
-/// The handle. Cheap to clone.
+/// Handle to the lease thread. Cheap to clone.
 #[derive(Clone)]
 pub struct LeaseKeeper {
     messages: Sender<Message>,
@@ -88,13 +89,13 @@ pub struct LeaseKeeper {
 
 struct Shared {
     holder: watch::Sender<Holder>,
-    /// What was asked of the thread last.
+    /// The epoch and incarnation last requested for renewal.
     wanted: std::sync::Mutex<Option<(Epoch, Incarnation)>>,
-    /// How often that was asked.
+    /// Number of calls to `request_renewal`; the member loop's heartbeat.
     wishes: std::sync::atomic::AtomicU64,
     priority_refused: std::sync::OnceLock<String>,
     first_renewal: std::sync::OnceLock<Duration>,
-    /// The newest rule that a confirmed renewal named, and its epoch.
+    /// The latest sync quorum named by a confirmed renewal, with its epoch.
     newest_rule: watch::Sender<(Epoch, RuleId)>,
 }
 
@@ -112,13 +113,13 @@ impl LeaseView for LeaseKeeper {
     }
 }
 
-/// Now, on this host's `CLOCK_BOOTTIME`.
+/// The current time on this host's `CLOCK_BOOTTIME`.
 pub fn now() -> Moment {
     Moment(clock::boottime())
 }
 
 impl LeaseKeeper {
-    /// Starts the thread. A reign the guard is still armed for is taken over from it.
+    /// Starts the thread. If the guard is still armed, the thread adopts its epoch and deadline.
     ///
     /// # Errors
     /// The thread could not be started.
@@ -147,56 +148,58 @@ impl LeaseKeeper {
                 let mut thread = LeaseThread::new(guard, times, orders, shared);
                 thread.run(&inbox, &ready);
             })?;
-        // The deadline of before a restart is known before anybody asks for it.
+        // Wait until a deadline from before a daemon restart has been adopted, so that no caller
+        // misses it.
         let _ = is_ready.recv_timeout(Duration::from_secs(5));
         Ok((keeper, order_inbox))
     }
 
-    /// Renews this epoch from now on, at once; or none. To be repeated with every look at the server:
-    /// the same wish again costs nothing, and one that is not repeated runs out.
+    /// Starts renewing the given epoch immediately, or stops renewing on `None`. Call this on every
+    /// iteration of the member loop: repeating a request is cheap, and one that is not repeated
+    /// expires.
     pub fn want(&self, wanted: Option<(Epoch, Incarnation)>) {
         self.shared.wishes.fetch_add(1, Ordering::Relaxed);
-        let mut known = self
+        let mut current = self
             .shared
             .wanted
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        if *known != wanted {
-            *known = wanted;
+        if *current != wanted {
+            *current = wanted;
             let _ = self.messages.send(Message::Want(wanted));
         }
     }
 
-    /// Renews now, not in up to R: what the leader says with it is waited for.
+    /// Renews now instead of at the next interval, for callers that wait for the leader's answer.
     pub fn renew_soon(&self) {
         let _ = self.messages.send(Message::Soon);
     }
 
-    /// Tells how a renewal ended.
+    /// Reports the result of a renewal.
     pub fn answer(&self, attempt: u64, outcome: RenewOutcome) {
         let _ = self.messages.send(Message::Answer { attempt, outcome });
     }
 
-    /// Other times are in force.
+    /// Applies new lease timing.
     pub fn set_times(&self, times: LeaseTimes) {
         let _ = self.messages.send(Message::Times(times));
     }
 
-    /// Follows the lease: every move of the deadline, and its loss.
+    /// Subscribes to every extension and loss of the lease.
     pub fn watch(&self) -> watch::Receiver<Holder> {
         self.shared.holder.subscribe()
     }
 
-    /// The newest rule of `epoch` by a confirmed renewal; none when none said so, or the lease it gave
-    /// has run out.
+    /// The latest sync quorum of `epoch` named by a confirmed renewal; `None` if there was no such
+    /// renewal or the lease has expired.
     pub fn newest_rule(&self, epoch: Epoch) -> Option<RuleId> {
-        let (of, rule) = *self.shared.newest_rule.borrow();
+        let (rule_epoch, rule) = *self.shared.newest_rule.borrow();
         let holder = *self.shared.holder.borrow();
         let is_held = holder.epoch == epoch && now() < holder.valid_until;
-        (is_held && of == epoch).then_some(rule)
+        (is_held && rule_epoch == epoch).then_some(rule)
     }
 
-    /// Follows [`LeaseKeeper::newest_rule`].
+    /// Subscribes to the latest sync quorum named by a confirmed renewal.
     pub fn watch_rule(&self) -> watch::Receiver<(Epoch, RuleId)> {
         self.shared.newest_rule.subscribe()
     }
@@ -206,17 +209,17 @@ impl LeaseKeeper {
         self.shared.priority_refused.get().map(String::as_str)
     }
 
-    /// Ends the thread; the guard keeps enforcing the last deadline.
+    /// Stops the thread; the guard keeps enforcing the last deadline.
     pub fn stop(&self) {
         let _ = self.messages.send(Message::Stop);
     }
 }
 
-/// A renewal under way.
+/// An outstanding renewal.
 struct Pending {
     epoch: Epoch,
     sent: Moment,
-    /// `REALTIME − BOOTTIME` when it was sent, in milliseconds [E4].
+    /// `REALTIME − BOOTTIME` at send time, in milliseconds; used to detect a paused host.
     shift_ms: i128,
 }
 
@@ -230,12 +233,12 @@ struct LeaseThread {
     pending: BTreeMap<u64, Pending>,
     next_attempt: u64,
     next_renewal: Moment,
-    /// The end of lease for which the soft stop was already asked.
+    /// The lease expiry for which a shutdown has already been requested.
     stopped_for: Option<Moment>,
-    /// How often the loop had asked when this thread last looked, and for how long it has not since.
+    /// The request count at the last check, and how long it has been unchanged.
     wishes_seen: u64,
     unasked_for: Duration,
-    /// When that was counted last.
+    /// Time of the last check.
     counted_at: Moment,
 }
 
@@ -287,8 +290,8 @@ impl LeaseThread {
         }
     }
 
-    /// Until the next renewal or the soft stop, whichever is first; timers stop in suspend, so the
-    /// clock is read again at each wake-up.
+    /// Time until the next renewal or the soft stop, whichever is first. Timers do not run during
+    /// suspend, so the clock is read again at each wake-up.
     fn pause(&self) -> Duration {
         let now = now();
         let mut until = Duration::from_millis(500);
@@ -330,7 +333,7 @@ impl LeaseThread {
         }
         let attempt = self.next_attempt;
         self.next_attempt += 1;
-        // s: read before the order is handed to any queue.
+        // The lease counts from the send time, so read the clock before queueing the renewal.
         let shift_ms = clock_shift_ms();
         let sent = now();
         self.next_renewal = sent.after(self.times.renew);
@@ -354,12 +357,12 @@ impl LeaseThread {
         }
     }
 
-    /// Nobody has asked for a renewal for long: the member's loop stands still. Between two looks of this
-    /// thread at most R counts: a host that was frozen froze both.
+    /// Whether the member loop has stalled and stopped requesting renewals. At most one renewal
+    /// interval is counted between two checks, because a frozen host stops both threads.
     fn is_forgotten(&mut self) -> bool {
-        let wishes = self.shared.wishes.load(Ordering::Relaxed);
-        if wishes != self.wishes_seen {
-            self.wishes_seen = wishes;
+        let requests = self.shared.wishes.load(Ordering::Relaxed);
+        if requests != self.wishes_seen {
+            self.wishes_seen = requests;
             self.unasked_for = Duration::ZERO;
         }
         let at = now();
@@ -367,12 +370,12 @@ impl LeaseThread {
         self.counted_at = at;
         let before = self.unasked_for;
         self.unasked_for += passed;
-        let lasts = self.times.lease * WISH_LASTS;
-        let is_forgotten = self.unasked_for > lasts;
-        if is_forgotten && before <= lasts {
-            tracing::error!("the member's loop stands still: its lease is not renewed");
+        let lifetime = self.times.lease * WISH_LASTS;
+        let has_expired = self.unasked_for > lifetime;
+        if has_expired && before <= lifetime {
+            tracing::error!("the member loop has stalled; the lease is no longer renewed");
         }
-        is_forgotten
+        has_expired
     }
 
     fn take_answer(&mut self, attempt: u64, outcome: RenewOutcome) {
@@ -381,10 +384,9 @@ impl LeaseThread {
         };
         match outcome {
             RenewOutcome::Confirmed { lease, newest_rule } => {
-                let moved = (clock_shift_ms() - pending.shift_ms).unsigned_abs();
-                if moved > lease.as_millis() / 4 {
-                    // A pause of the host that its clock did not show must not keep or start a
-                    // primary [E4].
+                let clock_jump_ms = (clock_shift_ms() - pending.shift_ms).unsigned_abs();
+                if clock_jump_ms > lease.as_millis() / 4 {
+                    // A host pause that the boot clock missed must not keep or start a primary.
                     self.drop_lease("the host was paused");
                     return;
                 }
@@ -397,7 +399,8 @@ impl LeaseThread {
                 }
             }
             RenewOutcome::Failed => {
-                // Sooner than R: a new leader may be there; still bounded.
+                // Retry sooner than usual, since a new leader may have been elected, but at a
+                // bounded rate.
                 let soon = now().after(self.times.renew / 5);
                 self.next_renewal = self.next_renewal.min(soon);
             }
@@ -410,11 +413,11 @@ impl LeaseThread {
         }
         self.holder.confirmed(epoch, sent, lease);
         let until = self.holder.valid_until;
-        if let Err(why) = self
+        if let Err(error) = self
             .guard
             .arm(epoch, until, until.before(self.times.stop_hard))
         {
-            tracing::warn!(%epoch, %why, "the guard did not take the deadline");
+            tracing::warn!(%epoch, %error, "could not arm the guard with the lease deadline");
         }
         self.shared
             .first_renewal
@@ -422,28 +425,28 @@ impl LeaseThread {
         self.publish();
     }
 
-    /// Answers may come out of order; rules of one epoch only grow.
+    /// Answers may arrive out of order; sync quorum ids only increase within an epoch.
     fn learn_rule(&self, epoch: Epoch, rule: RuleId) {
-        self.shared.newest_rule.send_if_modified(|known| {
-            let is_newer = (epoch, rule) > *known;
+        self.shared.newest_rule.send_if_modified(|current| {
+            let is_newer = (epoch, rule) > *current;
             if is_newer {
-                *known = (epoch, rule);
+                *current = (epoch, rule);
             }
             is_newer
         });
     }
 
-    fn drop_lease(&mut self, why: &str) {
+    fn drop_lease(&mut self, reason: &str) {
         if self.holder.valid_until == Moment::default() {
             return;
         }
-        tracing::warn!(epoch = %self.holder.epoch, why, "lease dropped");
+        tracing::warn!(epoch = %self.holder.epoch, reason, "dropped the primary lease");
         self.holder.drop_lease();
         self.publish();
     }
 
-    /// At `valid_until − K_soft`: the endpoints already answer 503 by themselves; PostgreSQL is
-    /// asked to stop. The guard kills at `valid_until − K_hard` whatever became of that.
+    /// Requests a shutdown at `valid_until − stop_soft`, when the health endpoints already answer
+    /// 503. The guard kills PostgreSQL at `valid_until − stop_hard` regardless of the result.
     fn stop_when_due(&mut self) {
         let until = self.holder.valid_until;
         if until == Moment::default() || self.stopped_for == Some(until) {
@@ -453,15 +456,15 @@ impl LeaseThread {
             return;
         }
         self.stopped_for = Some(until);
-        // A set that was never armed for this epoch is a standby: not ours to stop.
+        // A process set that was never armed for this epoch is a standby and must keep running.
         if self
             .guard
             .armed()
             .is_some_and(|(epoch, _)| epoch == self.holder.epoch)
         {
-            tracing::warn!(epoch = %self.holder.epoch, "the lease is about to run out: stopping");
-            if let Err(why) = self.guard.stop_now() {
-                tracing::warn!(why, "could not ask for the stop; the guard will kill");
+            tracing::warn!(epoch = %self.holder.epoch, "the lease is about to expire; stopping PostgreSQL");
+            if let Err(error) = self.guard.stop_now() {
+                tracing::warn!(error, "could not request a PostgreSQL shutdown; the guard will kill it");
             }
         }
         self.publish();
@@ -472,8 +475,8 @@ impl LeaseThread {
     }
 }
 
-/// When this process was started, as the kernel keeps it: in hundredths of a second since boot. Now,
-/// where that cannot be read. Source: proc_pid_stat(5), field 22.
+/// Start time of this process, which the kernel keeps in hundredths of a second since boot
+/// (proc_pid_stat(5), field 22). Falls back to the current time.
 fn process_started() -> Moment {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let after_name = stat.rsplit_once(") ").map(|(_, rest)| rest);
@@ -544,9 +547,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_confirmed_renewal_arms_the_guard_from_the_time_before_it_was_sent() {
-        let told = Arc::new(Mutex::new(Told::default()));
+        let calls = Arc::new(Mutex::new(Told::default()));
         let (keeper, mut orders) =
-            LeaseKeeper::start(Box::new(Recorder(told.clone())), quick()).expect("thread");
+            LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");
         let before = now();
         keeper.want(Some((Epoch(3), Incarnation(1))));
         let order = orders.recv().await.expect("an order");
@@ -562,9 +565,9 @@ mod tests {
         assert!(holder.valid_until >= before.after(lease));
         assert!(
             holder.valid_until <= posted.after(lease),
-            "never counted from the answer"
+            "the lease must count from the request, not from the answer"
         );
-        let armed = told.lock().expect("lock").armed.clone();
+        let armed = calls.lock().expect("lock").armed.clone();
         assert_eq!(armed[0].0, Epoch(3));
         assert_eq!(armed[0].2, armed[0].1.before(Duration::from_millis(100)));
         keeper.stop();
@@ -572,36 +575,36 @@ mod tests {
 
     #[tokio::test]
     async fn a_wish_to_renew_that_is_not_repeated_runs_out() {
-        let told = Arc::new(Mutex::new(Told::default()));
+        let calls = Arc::new(Mutex::new(Told::default()));
         let (keeper, mut orders) =
-            LeaseKeeper::start(Box::new(Recorder(told)), quick()).expect("thread");
-        let wish = Some((Epoch(1), Incarnation(1)));
-        keeper.want(wish);
+            LeaseKeeper::start(Box::new(Recorder(calls)), quick()).expect("thread");
+        let request = Some((Epoch(1), Incarnation(1)));
+        keeper.want(request);
         let silence = quick().renew * 10;
         let limit = now().after(Duration::from_secs(10));
         let mut count = 0;
         while tokio::time::timeout(silence, orders.recv()).await.is_ok() {
             count += 1;
-            assert!(now() < limit, "renewed for ever");
+            assert!(now() < limit, "renewals never stopped");
         }
         assert!(count > 0);
-        keeper.want(wish);
+        keeper.want(request);
         let again = tokio::time::timeout(Duration::from_secs(5), orders.recv()).await;
-        assert!(again.is_ok(), "asked again, and not renewed");
+        assert!(again.is_ok(), "a repeated request must resume renewals");
         keeper.stop();
     }
 
     #[tokio::test]
     async fn the_soft_stop_is_asked_once_when_renewals_fail() {
-        let told = Arc::new(Mutex::new(Told::default()));
+        let calls = Arc::new(Mutex::new(Told::default()));
         let (keeper, mut orders) =
-            LeaseKeeper::start(Box::new(Recorder(told.clone())), quick()).expect("thread");
+            LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");
         keeper.want(Some((Epoch(1), Incarnation(1))));
         let order = orders.recv().await.expect("an order");
         let lease = Duration::from_millis(300);
         keeper.answer(order.attempt, confirmed(lease));
         let limit = now().after(Duration::from_secs(5));
-        while told.lock().expect("lock").stops == 0 {
+        while calls.lock().expect("lock").stops == 0 {
             if let Ok(Some(order)) =
                 tokio::time::timeout(Duration::from_millis(50), orders.recv()).await
             {
@@ -615,9 +618,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_answer_for_an_unwanted_epoch_moves_nothing() {
-        let told = Arc::new(Mutex::new(Told::default()));
+        let calls = Arc::new(Mutex::new(Told::default()));
         let (keeper, mut orders) =
-            LeaseKeeper::start(Box::new(Recorder(told.clone())), quick()).expect("thread");
+            LeaseKeeper::start(Box::new(Recorder(calls.clone())), quick()).expect("thread");
         keeper.want(Some((Epoch(1), Incarnation(1))));
         let old = orders.recv().await.expect("an order");
         keeper.want(Some((Epoch(2), Incarnation(1))));
@@ -636,7 +639,7 @@ mod tests {
             .await
             .expect("the thread runs");
         assert!(
-            told.lock()
+            calls.lock()
                 .expect("lock")
                 .armed
                 .iter()

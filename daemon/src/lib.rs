@@ -1,24 +1,21 @@
-//! clusterd as a library: the parts, built once by [`runtime`].
+//! The `clusterd` daemon as a library. [`runtime`] builds the components and starts them.
 //!
-//! | module | what it is | may use |
-//! |---|---|---|
-//! | [`config`] | this member's file, checked | core::model |
-//! | [`postgres`] | everything that can be done to the server | core::model, guard |
-//! | [`guard_client`], [`deadline`] | the way to the guard | guard protocol |
-//! | [`lease`] | the lease thread | core::model, the guard |
-//! | [`raft`] | the replicated truth | core, proto |
-//! | [`peers`], [`exchange`], [`wire`], [`secret`], [`tls`] | other members | core, proto |
-//! | [`reconcile`] | the two loops | core, raft, postgres, peers |
-//! | [`api`], [`metrics`], [`board`], [`local`], [`late`] | the edges | core, proto, a status watch |
-//! | [`backup`] | base backups and archived WAL of this member | cluster-backup, postgres, board |
-//! | [`coalesced`] | waits that end together, so that an idle daemon wakes less often | tokio |
-//! | [`callbacks`] | programs of the operator that are told what happened | core::model |
-//! | [`snapshot`] | snapshots of the whole cluster | cluster-backup, postgres, board |
-//! | [`anew`] | the files are read again, by a process that begins anew | the guard's system calls |
-//! | [`takeover`] | a PostgreSQL that runs already becomes the cluster's | config, postgres, raft, core |
-//! | [`forget`] | a host that leaves its cluster behind | config, postgres |
-//! | [`init`] | process 1 of a container | none |
-//! | [`startup`], [`runtime`] | build all of it | all |
+//! | Module | Purpose |
+//! |---|---|
+//! | `sys` | Timers, logging, TLS, secrets and re-execution |
+//! | `config` | This member's configuration file and its validation |
+//! | `status` | This member's view of the cluster, as served by the APIs |
+//! | `fencing` | The primary lease and the client for `clusterd-guard` |
+//! | `peer` | Messages between members, their encoding and the client |
+//! | `raft` | The replicated cluster state |
+//! | `postgres` | Operations on the local PostgreSQL server |
+//! | `notify` | Callbacks, webhooks and PgBouncer |
+//! | `reconcile` | The leader and member control loops |
+//! | `backup` | WAL archiving, base backups, restores and snapshots |
+//! | `takeover` | Adoption of a PostgreSQL server that is already running |
+//! | `ops` | Operations requested by an operator |
+//! | `api` | The gRPC and HTTP servers, metrics and web UI |
+//! | `runtime` | Startup, wiring and shutdown |
 
 pub mod anew;
 pub mod api;

@@ -1,5 +1,5 @@
-//! What an operator can do to this member alone: leave before a stop or a host's shutdown, change
-//! the log level, collect what helps to find out what is wrong.
+//! Operations on this member only: leave before a shutdown, change the log level, collect
+//! diagnostics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,86 +18,86 @@ use crate::postgres::Postgres;
 use crate::secret::Masks;
 use crate::telemetry::Telemetry;
 
-/// Stops of a standby or of a former primary that has handed over.
+/// Time allowed for stopping a standby, or a former primary after its switchover.
 const STOP_BUDGET: Duration = Duration::from_secs(30);
-/// How long a standby waits before its stop until no commit needs its word. Judgement: five steps of the leader and
-/// the primary, and a host that shuts down must not wait for a cluster that does not decide.
+/// How long a stopping standby waits to be removed from the sync quorum. Enough for the five steps
+/// of a quorum change, and short enough that a stalled cluster does not block a host shutdown.
 const SPARED_LIMIT: Duration = Duration::from_secs(5);
-/// PostgreSQL's own words about its control file; a disk that stands still gives none.
+/// Timeout for `pg_controldata`, which hangs on a stalled disk.
 const CONTROL_LIMIT: Duration = Duration::from_secs(5);
 
-/// The parts.
+/// Implements the operations that affect only this member.
 pub struct Local {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// The newest board.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// The way to the leader.
+    /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
-    /// None on a witness.
+    /// The local PostgreSQL; `None` on a witness.
     pub postgres: Option<Postgres>,
-    /// The runtime of whatever touches PostgreSQL or its files.
+    /// The runtime for work that touches PostgreSQL or its files.
     pub beside: Handle,
-    /// Told to the member loop: nothing is started here any more.
+    /// Set to stop the member loop from starting PostgreSQL again.
     pub leaving: watch::Sender<bool>,
-    /// The operator's programs.
+    /// The configured callbacks.
     pub callbacks: Callbacks,
-    /// The log.
+    /// Logging control.
     pub telemetry: Telemetry,
-    /// The config, every default filled in and secrets masked.
+    /// The effective configuration, with secrets masked.
     pub config: String,
-    /// This member's secrets.
+    /// This member's secrets, to be redacted from diagnostics.
     pub masks: Masks,
 }
 
 fn is_primary(state: &ClusterState, me: &MemberName) -> bool {
-    state.granted().is_some_and(|reign| reign.holder == *me)
+    state.granted().is_some_and(|epoch_state| epoch_state.holder == *me)
 }
 
 impl Local {
-    /// Hands over and waits for the end of it; the sentence tells how it went.
+    /// Requests a switchover, waits for it to finish and returns its result message.
     async fn hand_over(&self, by: &str, limit: Duration) -> Result<String, String> {
         let id = RequestId(format!("leave-{:016x}", rand::random::<u64>()));
         let kind = RequestKind::Switchover { to: None };
-        let ask = Command::Ask {
+        let command = Command::Ask {
             id: id.clone(),
             kind,
             by: by.to_owned(),
         };
         self.propose
-            .propose(ask)
+            .propose(command)
             .await
             .map_err(|error| error.to_string())?;
-        let mut board = self.board.clone();
-        let ended = board.wait_for(|board| {
-            board
+        let mut status = self.board.clone();
+        let ended = status.wait_for(|status| {
+            status
                 .state
                 .requests
                 .get(&id)
                 .is_some_and(|request| !request.is_open())
         });
-        let board = tokio::time::timeout(limit, ended)
+        let status = tokio::time::timeout(limit, ended)
             .await
-            .map_err(|_elapsed| format!("the hand-over did not end within {limit:?}"))?
-            .map_err(|_closed| "this daemon is stopping".to_owned())?;
-        match board.state.requests.get(&id).map(|request| &request.step) {
+            .map_err(|_elapsed| format!("the switchover did not finish within {limit:?}"))?
+            .map_err(|_closed| "clusterd is shutting down".to_owned())?;
+        match status.state.requests.get(&id).map(|request| &request.step) {
             Some(Step::Ended(RequestOutcome::Done { text })) => Ok(text.clone()),
             Some(Step::Ended(RequestOutcome::Failed { why })) => Err(why.clone()),
-            Some(_) | None => Err("the request is gone".to_owned()),
+            Some(_) | None => Err("the switchover request no longer exists".to_owned()),
         }
     }
 }
 
 impl Local {
     async fn control_data(&self, postgres: Postgres) -> Result<String, String> {
-        let asking = self
+        let task = self
             .beside
             .spawn(async move { postgres.control_data_text().await });
-        match tokio::time::timeout(CONTROL_LIMIT, asking).await {
+        match tokio::time::timeout(CONTROL_LIMIT, task).await {
             Ok(Ok(Ok(text))) => Ok(text),
             Ok(Ok(Err(error))) => Err(crate::telemetry::chain(&error)),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no answer within {CONTROL_LIMIT:?}")),
+            Err(_elapsed) => Err(format!("pg_controldata did not finish within {CONTROL_LIMIT:?}")),
         }
     }
 }
@@ -107,35 +107,35 @@ impl LocalControl for Local {
     async fn leave(&self, by: &str, limit: Duration) -> Result<String, String> {
         let state = Arc::clone(&self.board.borrow().state);
         if state.system_identifier.is_none() {
-            // Whatever runs here is not ours yet: it may be a server that is to be taken over.
-            return Ok("the cluster has no data yet".to_owned());
+            // A server running here is not managed yet: it may be waiting to be taken over.
+            return Ok("the cluster has not been bootstrapped yet".to_owned());
         }
-        let told = if is_primary(&state, &self.me) {
-            // A hand-over that fails must not keep a host from shutting down: the stop that follows
-            // releases the epoch, and the others choose.
+        let summary = if is_primary(&state, &self.me) {
+            // A failed switchover must not block the host's shutdown. The stop below releases the
+            // epoch, and the remaining members fail over.
             match self.hand_over(by, limit).await {
                 Ok(text) => text,
-                Err(why) => format!("not handed over ({why})"),
+                Err(why) => format!("switchover failed ({why})"),
             }
         } else {
             "not the primary".to_owned()
         };
         self.leaving.send_replace(true);
         let Some(postgres) = self.postgres.clone() else {
-            return Ok(told);
+            return Ok(summary);
         };
-        let mut board = self.board.clone();
-        let is_spared = board.wait_for(|board| board.state.is_spared(&self.me));
-        // Without it commits wait until the leader has noticed that this server is gone.
-        let _ = tokio::time::timeout(SPARED_LIMIT, is_spared).await;
+        let mut status = self.board.clone();
+        let left_quorum = status.wait_for(|status| status.state.is_spared(&self.me));
+        // Otherwise commits would wait until the leader notices that this standby is gone.
+        let _ = tokio::time::timeout(SPARED_LIMIT, left_quorum).await;
         self.callbacks.before_stop().await;
         let stopping = async move { postgres.stop_budgeted(STOP_BUDGET).await };
         let stopped = self.beside.spawn(stopping).await;
         match stopped.map_err(|error| error.to_string())? {
             Ok(_) => Ok(format!(
-                "{told}; PostgreSQL is stopped until clusterd starts again"
+                "{summary}; PostgreSQL is stopped until clusterd starts again"
             )),
-            Err(error) => Err(format!("{told}; PostgreSQL did not stop: {error}")),
+            Err(error) => Err(format!("{summary}; could not stop PostgreSQL: {error}")),
         }
     }
 
@@ -145,27 +145,27 @@ impl LocalControl for Local {
             .map_err(|error| error.to_string())
     }
 
-    async fn collect(&self, also: Vec<(String, String)>) -> Collected {
-        let mut found = Collected {
-            files: also,
+    async fn collect(&self, extra_files: Vec<(String, String)>) -> Collected {
+        let mut collected = Collected {
+            files: extra_files,
             problems: Vec::new(),
         };
         let mut add = |name: &str, text: Result<String, String>| match text {
-            Ok(text) => found.files.push((name.to_owned(), text)),
-            Err(why) => found.problems.push(format!("{name}: {why}")),
+            Ok(text) => collected.files.push((name.to_owned(), text)),
+            Err(error) => collected.problems.push(format!("{name}: {error}")),
         };
         add("config.toml", Ok(self.config.clone()));
         let recent = self.telemetry.recent();
         add(
             "clusterd.log",
-            recent.ok_or_else(|| "a line is being written".to_owned()),
+            recent.ok_or_else(|| "the log buffer is busy".to_owned()),
         );
         if let Some(postgres) = self.postgres.clone() {
             add("pg_controldata.txt", self.control_data(postgres).await);
         }
-        for (_, text) in &mut found.files {
+        for (_, text) in &mut collected.files {
             *text = self.masks.over(text);
         }
-        found
+        collected
     }
 }

@@ -1,4 +1,4 @@
-//! clusterd: flags → logging → config → runtime → exit code.
+//! Entry point of `clusterd`: parses flags, loads the configuration and starts the runtime.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -16,12 +16,13 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-/// Raft-based PostgreSQL cluster manager: one daemon on each database host.
+/// Manage PostgreSQL high availability with Raft. Run one daemon on each database host.
 #[derive(Parser)]
 #[command(name = "clusterd", version)]
 #[command(group = clap::ArgGroup::new("change").args(["take_over", "forget_cluster"]))]
 struct Flags {
-    /// This member's config file, or a folder of them: those that end in .toml, in the order of their names.
+    /// Read the configuration from this file, or from the *.toml files of this directory in name
+    /// order.
     #[arg(
         long,
         short,
@@ -29,38 +30,37 @@ struct Flags {
         env = "CLUSTERD_CONFIG"
     )]
     config: PathBuf,
-    /// Check the config file, list every problem, and exit.
+    /// Validate the configuration, list every problem, and exit.
     #[arg(long)]
     check_config: bool,
-    /// Print the config with every default filled in and secrets masked, and exit.
+    /// Print the effective configuration, with secrets masked, and exit.
     #[arg(long)]
     dump_config: bool,
-    /// Print the sample of a config file with everything explained, filled in for the PostgreSQL in this data directory,
-    /// and exit.
+    /// Print a commented sample configuration for the PostgreSQL in this data directory, and exit.
     #[arg(long, value_name = "DATA_DIR")]
     generate_config: Option<PathBuf>,
     /// Accept a group of two voters without a witness, which cannot fail over.
     #[arg(long)]
     accept_no_failover: bool,
-    /// Take over the PostgreSQL that runs in the data directory, with one restart (also:
-    /// CLUSTERD_TAKE_OVER=yes, which needs no --yes): first its standbys, on their hosts, and the other
-    /// members; the primary last.
+    /// Take over the PostgreSQL running in the data directory, with one restart. Take over the
+    /// standbys and start the other members first, the primary last. Setting CLUSTERD_TAKE_OVER=yes
+    /// is the same as --take-over --yes.
     #[arg(long)]
     take_over: bool,
-    /// This host knows nothing of its cluster any more: renames the state directory. PostgreSQL's data stays, and begins
-    /// a new cluster at the next start of all members that have forgotten.
+    /// Discard this host's cluster membership by renaming the state directory. The PostgreSQL data
+    /// is kept; once all members have done this, they form a new cluster at their next start.
     #[arg(long, conflicts_with = "take_over")]
     forget_cluster: bool,
-    /// With --take-over: print what would be imported, what is refused and the way back. With --forget-cluster: what
-    /// would be renamed. Changes nothing.
+    /// Change nothing. With --take-over, print what would be imported or refused and how to roll
+    /// back. With --forget-cluster, print what would be renamed.
     #[arg(long, requires = "change")]
     dry_run: bool,
-    /// With --take-over and --forget-cluster: do not ask.
+    /// Skip the confirmation prompt of --take-over and --forget-cluster.
     #[arg(long, requires = "change")]
     yes: bool,
 }
 
-/// What was said about taking a running server over.
+/// Whether the operator asked to take over a running server.
 #[derive(Clone, Copy)]
 enum Wish {
     None,
@@ -70,7 +70,7 @@ enum Wish {
 
 impl Flags {
     fn wish(&self) -> Wish {
-        // For a service manager, where nobody can add a flag for one start.
+        // Under a service manager it is hard to add a flag for a single start.
         let by_environment =
             config::process_environment("CLUSTERD_TAKE_OVER").is_some_and(|value| value == "yes");
         match (self.take_over, self.dry_run) {
@@ -116,12 +116,12 @@ fn main() -> ExitCode {
     if flags.forget_cluster {
         return ended(forget_cluster(&config, &flags));
     }
-    let wish = flags.wish();
-    let ended = match wish {
+    let takeover_request = flags.wish();
+    let result = match takeover_request {
         Wish::DryRun => as_postgres_user(&config, takeover::dry_run(&config)),
-        Wish::None | Wish::TakeOver { .. } => serve(config, &flags.config, wish).map(|()| true),
+        Wish::None | Wish::TakeOver { .. } => serve(config, &flags.config, takeover_request).map(|()| true),
     };
-    match ended {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -137,9 +137,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Of what was done without the daemon.
-fn ended(done: anyhow::Result<()>) -> ExitCode {
-    match done {
+/// Exit code for a command that does not run the daemon.
+fn ended(result: anyhow::Result<()>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("clusterd: {error:#}");
@@ -149,10 +149,11 @@ fn ended(done: anyhow::Result<()>) -> ExitCode {
 }
 
 fn forget_cluster(config: &Config, flags: &Flags) -> anyhow::Result<()> {
-    let aside = forget::next_name(config)?;
-    let (state, next) = (config.state_dir.display(), aside.display());
+    let target = forget::next_name(config)?;
+    let (state, next) = (config.state_dir.display(), target.display());
     println!(
-        "{state} becomes {next}; rename it back to undo that. PostgreSQL's data is not touched."
+        "{state} will be renamed to {next}; rename it back to undo this. The PostgreSQL data \
+         is not touched."
     );
     if flags.dry_run {
         return Ok(());
@@ -160,12 +161,13 @@ fn forget_cluster(config: &Config, flags: &Flags) -> anyhow::Result<()> {
     if !flags.yes {
         takeover::confirm("Forget the cluster on this host?")?;
     }
-    forget::forget(config, &aside)?;
-    println!("done");
+    forget::forget(config, &target)?;
+    println!("The cluster membership of this host has been discarded.");
     Ok(())
 }
 
-/// The file itself is valid; PostgreSQL checks the parts that are passed on to it.
+/// Finishes `--check-config`: the file has parsed, so let PostgreSQL check the parameters and hba
+/// lines.
 fn check_config(config: &Config, path: &Path) -> ExitCode {
     match as_postgres_user(config, takeover::config_problems(config)) {
         Ok(problems) if problems.is_empty() => {}
@@ -174,9 +176,9 @@ fn check_config(config: &Config, path: &Path) -> ExitCode {
             eprintln!("clusterd: {}", config::Error::Invalid { path, problems });
             return ExitCode::from(2);
         }
-        Err(error) => eprintln!("clusterd: parameters and hba lines were not checked: {error:#}"),
+        Err(error) => eprintln!("clusterd: could not check the PostgreSQL parameters and hba lines: {error:#}"),
     }
-    println!("{} is in order", path.display());
+    println!("{} is valid", path.display());
     ExitCode::SUCCESS
 }
 
@@ -225,16 +227,17 @@ fn outlive_rollback() -> std::io::Result<()> {
     })
 }
 
-fn serve(config: Config, path: &Path, wish: Wish) -> anyhow::Result<()> {
+fn serve(config: Config, path: &Path, takeover_request: Wish) -> anyhow::Result<()> {
     let style = match config.log.format {
         LogFormat::Text => Style::Text,
         LogFormat::Json => Style::Json,
     };
     let log = &config.log;
     let telemetry = Telemetry::start(style, &log.level, config.name.as_str(), &log.fields)?;
-    // Two TLS providers are in the tree; this one is ours. An error means that it is installed.
+    // Two TLS providers are linked, so select one. An error only means that one is already
+    // installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let mode = match wish {
+    let mode = match takeover_request {
         Wish::TakeOver { .. } => takeover::mode(&config)?,
         Wish::None | Wish::DryRun => Mode::Ordinary,
     };
@@ -243,15 +246,15 @@ fn serve(config: Config, path: &Path, wish: Wish) -> anyhow::Result<()> {
     if let Some(directory) = &config.log.directory {
         telemetry.write_files(directory, config.log.keep)?;
     }
-    let anew = Anew::remember(config.sources(path))?;
-    // One thread for the group, the leases and whoever asks; one for PostgreSQL and its files, which
-    // may stand still. A pool of threads wakes one for every second message, and that costs as much
-    // as the work.
-    let (runtime, begin) = coalesced::runtime()?;
-    coalesced::count_from(begin);
-    let (beside, keep) = beside()?;
-    let ended = runtime.block_on(async {
-        let take_over = match (mode, wish) {
+    let reexec = Anew::remember(config.sources(path))?;
+    // One thread runs Raft, lease renewals and the APIs; another handles PostgreSQL and its files,
+    // which may stall. A thread pool would wake a worker for every other message, which costs as
+    // much as the work itself.
+    let (runtime, origin) = coalesced::runtime()?;
+    coalesced::count_from(origin);
+    let (io_runtime, keep_alive) = beside()?;
+    let result = runtime.block_on(async {
+        let take_over = match (mode, takeover_request) {
             (Mode::TakeOver, Wish::TakeOver { is_confirmed }) => {
                 let start_guard: takeover::StartGuard =
                     |config| Box::pin(async move { startup::reach_guard(config).await.map(drop) });
@@ -259,33 +262,33 @@ fn serve(config: Config, path: &Path, wish: Wish) -> anyhow::Result<()> {
             }
             (Mode::TakeOver | Mode::Ordinary, _) => None,
         };
-        let parts = runtime::Given {
+        let inputs = runtime::Given {
             config,
             prepared,
             telemetry,
             take_over,
-            anew,
+            anew: reexec,
         };
-        Box::pin(runtime::run(parts, beside)).await
+        Box::pin(runtime::run(inputs, io_runtime)).await
     });
-    drop(keep);
+    drop(keep_alive);
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
-    ended
+    result
 }
 
-/// A runtime on a thread of its own; it ends when the sender is dropped.
+/// Starts the I/O runtime on its own thread. It stops when the returned sender is dropped.
 fn beside() -> std::io::Result<(Handle, oneshot::Sender<Infallible>)> {
-    let (runtime, begin) = coalesced::runtime()?;
+    let (runtime, origin) = coalesced::runtime()?;
     let handle = runtime.handle().clone();
-    let (keep, is_over) = oneshot::channel();
+    let (keep_alive, stopped) = oneshot::channel();
     std::thread::Builder::new()
         .name("clusterd-pg".to_owned())
         .spawn(move || {
-            coalesced::count_from(begin);
-            // An error, always: nothing is ever sent.
-            let _ = runtime.block_on(is_over);
-            // A disk that stands still must not hold up the end.
+            coalesced::count_from(origin);
+            // Nothing is ever sent, so this returns an error when the sender is dropped.
+            let _ = runtime.block_on(stopped);
+            // A stalled disk must not delay the exit.
             runtime.shutdown_background();
         })?;
-    Ok((handle, keep))
+    Ok((handle, keep_alive))
 }

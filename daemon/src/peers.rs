@@ -1,5 +1,6 @@
-//! Asks other members: reports, forwarded commands, renewals. Every call has a time limit, and none
-//! is repeated here: whoever asked looks again in its next turn.
+//! Client for the peer service: reports, forwarded commands and lease renewals.
+//!
+//! Every call has a timeout and none is retried here; callers try again on their next iteration.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -19,60 +20,60 @@ use crate::exchange::{MergedView, NotLeader, RenewAnswer, RenewRequest};
 use crate::secret::{Call, ClusterSecret, PROOF_KEY};
 use crate::wire;
 
-/// A connection to a host that vanished is given up after twice this; a new one is tried for as
-/// long. Short against every lease, so that a host that came back is found again at once.
+/// Connect timeout and keep-alive interval; a dead connection is dropped after twice this. Short
+/// compared with any lease, so that a host that returns is reached again promptly.
 const CONNECTION_LIMIT: Duration = Duration::from_millis(500);
 
-/// Why a call to another member gave no answer.
+/// Why a call to another member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// No connection, or it broke.
+    /// The connection could not be made or was lost.
     #[error("could not reach {to} at {address}: {why}")]
     Unreachable {
-        /// The member.
+        /// The called member.
         to: MemberName,
-        /// Where it should be.
+        /// Its gRPC address.
         address: String,
-        /// The transport's words.
+        /// The transport error.
         why: String,
         /// The request never left this host.
         before_sending: bool,
     },
-    /// No answer within the limit.
+    /// The call timed out.
     #[error("{to} did not answer within {limit:?}")]
     TimedOut {
-        /// The member.
+        /// The called member.
         to: MemberName,
-        /// How long was waited.
+        /// The timeout.
         limit: Duration,
     },
-    /// It answered, but does not lead.
+    /// The member is not the leader.
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
-    /// It refused to talk to us.
-    #[error("{to} refused: {why}")]
+    /// The member rejected the call.
+    #[error("{to} rejected the request: {why}")]
     Refused {
-        /// The member.
+        /// The called member.
         to: MemberName,
-        /// Its sentence.
+        /// The member's error message.
         why: String,
     },
-    /// Its answer cannot be read.
-    #[error("the answer of {to} cannot be read")]
+    /// The answer could not be decoded.
+    #[error("could not decode the answer from {to}")]
     Wire {
-        /// The member.
+        /// The called member.
         to: MemberName,
-        /// What is wrong.
+        /// The decoding error.
         source: wire::Error,
     },
 }
 
-/// Whom a call is for.
+/// The recipient of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Target<'a> {
-    /// The cluster both are in.
+    /// Identity of the cluster.
     pub identity: &'a Identity,
-    /// The member; another one at the same address does not answer.
+    /// The member's name; a different member at the same address rejects the call.
     pub name: &'a MemberName,
     /// Its gRPC address, `host:port`.
     pub address: &'a str,
@@ -87,7 +88,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Calls made in the name of `me`.
+    /// Creates a client that calls as member `me`.
     pub fn new(me: MemberName, secret: ClusterSecret, tls: Option<ClientTlsConfig>) -> Peers {
         Peers {
             me,
@@ -97,10 +98,10 @@ impl Peers {
         }
     }
 
-    /// Tells the leader how this member is; the answer is the leader's view of all members.
+    /// Sends this member's report to the leader and returns the leader's view of all members.
     ///
     /// # Errors
-    /// No usable answer within `limit`, or the member does not lead.
+    /// No usable answer within `limit`, or the member is not the leader.
     pub async fn report(
         &self,
         to: Target<'_>,
@@ -117,17 +118,18 @@ impl Peers {
             Some(v1::report_reply::Answer::View(view)) => {
                 wire::decode_view(view).map_err(|source| unreadable(to, source))
             }
-            Some(v1::report_reply::Answer::NotLeader(not)) => {
-                Err(Error::NotLeader(wire::decode_not_leader(not)))
+            Some(v1::report_reply::Answer::NotLeader(not_leader)) => {
+                Err(Error::NotLeader(wire::decode_not_leader(not_leader)))
             }
             None => Err(unreadable(to, wire::Error::Missing("answer"))),
         }
     }
 
-    /// Forwards a command to the leader; returns once it is applied there.
+    /// Forwards a command to the leader and returns once it is applied there.
     ///
     /// # Errors
-    /// Refused, not proposed, or unknown: the last whenever the request may have arrived.
+    /// The command was rejected or not proposed. The outcome is unknown whenever the request may
+    /// have arrived.
     pub async fn propose(
         &self,
         to: Target<'_>,
@@ -146,11 +148,11 @@ impl Peers {
         let answer = bounded(to, limit, client.propose(request)).await;
         match answer.map(|reply| reply.answer) {
             Ok(Some(v1::propose_reply::Answer::Applied(_))) => Ok(()),
-            Ok(Some(v1::propose_reply::Answer::Rejected(sentence))) => {
-                Err(ProposeError::Rejected(Rejected::Refused(sentence)))
+            Ok(Some(v1::propose_reply::Answer::Rejected(message))) => {
+                Err(ProposeError::Rejected(Rejected::Refused(message)))
             }
-            Ok(Some(v1::propose_reply::Answer::NotLeader(not))) => {
-                Err(ProposeError::NoLeader(not.why))
+            Ok(Some(v1::propose_reply::Answer::NotLeader(not_leader))) => {
+                Err(ProposeError::NoLeader(not_leader.why))
             }
             Ok(Some(v1::propose_reply::Answer::Unknown(_)) | None) => Err(ProposeError::Unknown),
             Err(
@@ -186,7 +188,7 @@ impl Peers {
             .map_err(|source| unreadable(to, source))
     }
 
-    /// Whether that member's PostgreSQL would take the parameters: what it would not.
+    /// Returns the problems that the member's PostgreSQL finds in the parameters.
     ///
     /// # Errors
     /// No usable answer within `limit`.
@@ -290,7 +292,8 @@ async fn bounded<T>(
     }
 }
 
-/// A status made by the other side is a refusal; one made here means the link is down.
+/// Classifies a gRPC status: codes that the peer sets are rejections, all others are transport
+/// failures.
 fn failed(to: Target<'_>, status: &tonic::Status) -> Error {
     use tonic::Code;
     let name = to.name.clone();

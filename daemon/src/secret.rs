@@ -1,7 +1,7 @@
-//! The cluster's own secret: proof that both ends of a call between members know it.
+//! The cluster secret, the admin token and redaction of secrets.
 //!
-//! It keeps strangers and other clusters out [F17]; it is no replacement for TLS, because the body
-//! of a message is not covered.
+//! Calls between members carry an HMAC made with the cluster secret, which keeps out unknown hosts
+//! and other clusters. It does not cover the message body and so does not replace TLS.
 
 use std::fmt;
 use std::fmt::Write as _;
@@ -13,16 +13,16 @@ use ipnet::IpNet;
 use ring::hmac;
 use tokio::time::Instant;
 
-/// Metadata key that carries the proof.
+/// gRPC metadata key that carries the HMAC.
 pub const PROOF_KEY: &str = "clusterd-proof";
 
-/// Fewest bytes a secret may have.
+/// Minimum length of a secret in bytes.
 pub const SECRET_LEAST: usize = 16;
 
-/// A member with another secret calls many times a second.
+/// Limits log volume: a member with the wrong secret calls many times a second.
 const LOG_MISMATCH_EVERY: Duration = Duration::from_secs(60);
 
-/// The cluster's own secret, the same on every member.
+/// The secret shared by all members.
 #[derive(Clone)]
 pub struct ClusterSecret {
     key: hmac::Key,
@@ -35,7 +35,7 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
-/// What a proof is about.
+/// The fields of a call that its HMAC covers.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'a> {
     /// Empty before the group has formed.
@@ -44,14 +44,14 @@ pub struct Call<'a> {
     pub generation: u64,
     /// Node id or member name of the caller.
     pub from: &'a str,
-    /// Node id or member name of the one called.
+    /// Node id or member name of the recipient.
     pub to: &'a str,
     /// The method's name.
     pub method: &'a str,
 }
 
 impl ClusterSecret {
-    /// The secret with these bytes.
+    /// Creates a secret from its raw bytes.
     pub fn new(bytes: &[u8]) -> ClusterSecret {
         ClusterSecret {
             key: hmac::Key::new(hmac::HMAC_SHA256, bytes),
@@ -59,7 +59,7 @@ impl ClusterSecret {
         }
     }
 
-    /// The proof for one kind of call, in hex.
+    /// The HMAC for `call`, in hex.
     pub fn proof(&self, call: &Call<'_>) -> String {
         let tag = hmac::sign(&self.key, message(call).as_bytes());
         tag.as_ref().iter().fold(String::new(), |mut text, byte| {
@@ -69,7 +69,7 @@ impl ClusterSecret {
         })
     }
 
-    /// Whether `proof` is the proof for `call`; compared in constant time. A mismatch is logged.
+    /// Verifies the HMAC for `call` in constant time, and logs a mismatch.
     pub fn is_proven(&self, call: &Call<'_>, proof: &str) -> bool {
         let bytes: Option<Vec<u8>> = (0..proof.len())
             .step_by(2)
@@ -118,8 +118,8 @@ fn message(call: &Call<'_>) -> String {
     format!("{cluster_id}|{generation}|{from}|{to}|{method}")
 }
 
-/// The shared token of operators. Compared in constant time, whatever its length: both sides are
-/// hashed under one key first.
+/// The token that authorizes administrative requests. Both sides are hashed before the comparison,
+/// so that it takes constant time for any length.
 #[derive(Clone)]
 pub struct AdminToken {
     key: hmac::Key,
@@ -134,7 +134,7 @@ impl fmt::Debug for AdminToken {
 }
 
 impl AdminToken {
-    /// The token with this text; white space around it does not count.
+    /// Creates a token; surrounding whitespace is ignored.
     pub fn new(text: &str) -> AdminToken {
         let key = hmac::Key::new(hmac::HMAC_SHA256, b"clusterd admin token");
         let expected = hmac::sign(&key, text.trim().as_bytes()).as_ref().to_vec();
@@ -145,7 +145,7 @@ impl AdminToken {
         }
     }
 
-    /// It counts only when it comes from one of these networks; without any, from everywhere.
+    /// Accepts the token only from these networks, or from anywhere if the list is empty.
     pub fn only_from(self, networks: Vec<IpNet>) -> AdminToken {
         AdminToken {
             from: networks,
@@ -153,9 +153,9 @@ impl AdminToken {
         }
     }
 
-    /// Whether it counts when a client at this address shows it.
+    /// Whether the token is accepted from a client at this address.
     pub fn counts_from(&self, address: Option<IpAddr>) -> bool {
-        // An IPv4 client of a listener on `[::]` has an address that only looks like IPv6.
+        // An IPv4 client of a listener on `[::]` has an IPv4-mapped IPv6 address.
         let address = address.map(|address| address.to_canonical());
         let is_in = |network: &IpNet| address.is_some_and(|address| network.contains(&address));
         self.from.is_empty() || self.from.iter().any(is_in)
@@ -167,16 +167,17 @@ impl AdminToken {
     }
 }
 
-/// What stands where a secret stood.
+/// Replacement text for a secret.
 const MASK: &str = "***";
 
-/// Shorter texts are left alone: they are parts of other words.
+/// Shorter secrets are not redacted, because they would match parts of other words.
 const MASKED_LEAST: usize = 4;
 
-/// Texts that must not leave this member, to be taken out of whatever does.
+/// Redacts secrets from text that leaves this member.
 #[derive(Clone)]
 pub struct Masks {
-    /// Longest first, so that one that is part of another hides nothing of it.
+    /// Longest first, so that a secret contained in another does not leave the longer one partly
+    /// visible.
     texts: Vec<String>,
 }
 
@@ -187,7 +188,7 @@ impl fmt::Debug for Masks {
 }
 
 impl Masks {
-    /// Masks for these texts, as they are and as a file or log writes them between quotes.
+    /// Redacts these secrets, both verbatim and escaped as in a quoted string.
     pub fn new(secrets: Vec<String>) -> Masks {
         let quoted = |text: &String| {
             let quoted = format!("{text:?}");
@@ -200,13 +201,13 @@ impl Masks {
         Masks { texts }
     }
 
-    /// The text without them.
+    /// Returns `text` with every secret replaced.
     pub fn over(&self, text: &str) -> String {
-        let mut shown = text.to_owned();
+        let mut redacted = text.to_owned();
         for secret in &self.texts {
-            shown = shown.replace(secret, MASK);
+            redacted = redacted.replace(secret, MASK);
         }
-        shown
+        redacted
     }
 }
 

@@ -1,7 +1,7 @@
-//! Before the runtime: directories, the guard, the lease thread, and then the user is dropped.
+//! Privileged startup: creates directories, starts the guard and the lease thread, then drops root.
 //!
-//! Started as root, this is the only part that needs it: the guard stays root (priority, control
-//! groups), the lease thread gets its priority, everything else runs as PostgreSQL's user.
+//! Only this step needs root. The guard stays root (for its priority and cgroups) and the lease
+//! thread keeps its priority; everything else runs as the PostgreSQL user.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
@@ -21,18 +21,18 @@ use crate::lease::{DeadlineGuard, LeaseKeeper, RenewOrder};
 use crate::reconcile::durable::FILE as DURABLE_RECORD;
 use crate::takeover::{self, Mode};
 
-/// A new guard first kills what an old one left, which may take its time.
+/// A new guard first kills any processes left by the previous one, which can be slow.
 const GUARD_LIMIT: Duration = Duration::from_secs(30);
 
-/// What was prepared.
+/// The result of privileged startup.
 pub struct Prepared {
-    /// The lease.
+    /// Handle to the lease thread.
     pub lease: LeaseKeeper,
-    /// Its renewals.
+    /// Renewals that the lease thread wants sent.
     pub orders: mpsc::Receiver<RenewOrder>,
-    /// Who the guard is; none on a witness, and none yet where a server is to be taken over.
+    /// The guard's handshake; `None` on a witness and before a takeover.
     pub guard: Option<Hello>,
-    /// What the host did not grant, as sentences.
+    /// One message for each resource that the host denied.
     pub not_granted: Vec<String>,
 }
 
@@ -63,10 +63,10 @@ impl DeadlineGuard for NoGuard {
     }
 }
 
-/// Whether both listeners could be opened, before anything is made or started.
+/// Checks that both listeners can be opened, before anything is created or started.
 ///
 /// # Errors
-/// Every address that cannot be listened on, with its key.
+/// Every address that cannot be bound, with its configuration key.
 fn check_ports(config: &Config) -> anyhow::Result<()> {
     let listeners = [
         ("listen.http", config.listen.http),
@@ -91,14 +91,14 @@ fn check_ports(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the directories, starts guard and lease thread, drops the user.
+/// Creates the directories, starts the guard and the lease thread, and drops privileges.
 ///
 /// # Errors
-/// A sentence for the operator; nothing was started that would be left.
+/// A step failed; nothing is left running.
 pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
     check_ports(config)?;
     if mode == Mode::Ordinary {
-        // Before the guard: a new one kills whatever runs in its directory.
+        // Check before starting the guard, which kills any server running in its data directory.
         takeover::refuse_stranger(config)?;
     }
     let account = match &config.postgres {
@@ -112,7 +112,7 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
         account.as_ref().filter(|_| is_root),
     )?;
     if let Some(account) = account.as_ref().filter(|_| is_root) {
-        // A service manager makes it before us, and as root's.
+        // A service manager may have created the directory, owned by root.
         give(&config.state_dir, account)?;
     }
     if let Some(postgres) = &config.postgres {
@@ -132,24 +132,24 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
         (Some(_), Mode::Ordinary) => Some(reach_guard_alone(config)?),
         (Some(_), Mode::TakeOver) | (None, _) => None,
     };
-    // Before any thread is made: each inherits it from the one that makes it. The guard has its own.
+    // Threads inherit the priority, so set it before any is spawned. The guard sets its own.
     let priority = raise_priority();
     let times = config.settings.times();
     let deadline: Box<dyn DeadlineGuard> = match &config.postgres {
         Some(_) => Box::new(GuardDeadline::new(config.guard.socket.clone())),
         None => Box::new(NoGuard),
     };
-    let (lease, orders) = LeaseKeeper::start(deadline, times).context("start the lease thread")?;
+    let (lease, orders) = LeaseKeeper::start(deadline, times).context("could not start the lease thread")?;
     let mut not_granted = guard.as_ref().map(missing).unwrap_or_default();
     not_granted.extend(guard.as_ref().and_then(|hello| slow_kill(hello, &times)));
-    if let Some(why) = lease.priority_refused() {
-        not_granted.push(format!("lease thread: real-time priority: {why}"));
+    if let Some(error) = lease.priority_refused() {
+        not_granted.push(format!("lease thread: real-time priority: {error}"));
     }
-    if let Err(why) = priority {
-        not_granted.push(format!("daemon: higher priority: {why}"));
+    if let Err(error) = priority {
+        not_granted.push(format!("daemon: higher priority: {error}"));
     }
-    if let Err(why) = lock_memory() {
-        not_granted.push(format!("daemon: locked memory: {why}"));
+    if let Err(error) = lock_memory() {
+        not_granted.push(format!("daemon: locked memory: {error}"));
     }
     if let Some(account) = &account
         && is_root
@@ -164,20 +164,21 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
     })
 }
 
-/// In a small runtime for this one call: the real one must not have threads yet when the user is
-/// dropped and the guard is started as root.
+/// Runs `connect_guard` in a temporary runtime. The main runtime must not have any threads yet when
+/// the guard is started as root and privileges are dropped.
 fn reach_guard_alone(config: &Config) -> anyhow::Result<Hello> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("start a runtime")?;
+        .context("could not start an async runtime")?;
     runtime.block_on(reach_guard(config))
 }
 
-/// Starts the guard or waits for it. Also after the user was dropped: root is kept for this.
+/// Starts the guard or waits for it. Also works after privileges were dropped, because root remains
+/// the saved user id.
 ///
 /// # Errors
-/// It does not serve.
+/// The guard does not answer.
 pub async fn reach_guard(config: &Config) -> anyhow::Result<Hello> {
     let postgres = config.postgres.as_ref().context("a witness has no guard")?;
     let options = GuardOptions {
@@ -196,28 +197,28 @@ pub async fn reach_guard(config: &Config) -> anyhow::Result<Hello> {
         limit: GUARD_LIMIT,
     };
     match config.guard.started_by {
-        GuardStarter::Daemon => spawn_guard(&options).await.context("start clusterd-guard"),
+        GuardStarter::Daemon => spawn_guard(&options).await.context("could not start clusterd-guard"),
         GuardStarter::Service => wait_for_guard(&options).await,
     }
 }
 
-/// Root now, or kept as the saved user.
+/// Whether the effective or the saved user id is root.
 fn can_be_root() -> bool {
     nix::unistd::getresuid().is_ok_and(|ids| ids.effective.is_root() || ids.saved.is_root())
 }
 
-/// The service manager starts the guard; this daemon waits for it.
+/// Waits for a guard that the service manager starts.
 async fn wait_for_guard(options: &GuardOptions) -> anyhow::Result<Hello> {
     let guard = crate::guard_client::Guard::connect(options.socket.clone(), GUARD_LIMIT);
     guard.hello().await.with_context(|| {
         format!(
-            "no guard answers at {} (is clusterd-guard.service running?)",
+            "could not connect to the guard at {} (is clusterd-guard.service running?)",
             options.socket.display()
         )
     })
 }
 
-/// Every wish the host did not grant to the guard.
+/// One message for each resource that the host denied to the guard.
 pub fn missing(hello: &Hello) -> Vec<String> {
     [
         ("real-time priority", &hello.real_time_priority),
@@ -228,34 +229,35 @@ pub fn missing(hello: &Hello) -> Vec<String> {
         ("watchdog", &hello.watchdog),
     ]
     .into_iter()
-    .filter_map(|(what, granted)| match granted {
-        Granted::No(why) => Some(format!("guard: {what}: {why}")),
+    .filter_map(|(resource, granted)| match granted {
+        Granted::No(reason) => Some(format!("guard: {resource}: {reason}")),
         Granted::Yes | Granted::NotWanted => None,
     })
     .collect()
 }
 
-/// Lets this process run before ordinary ones, also where the kernel groups processes by session.
+/// Raises this process's scheduling priority, including under the kernel's per-session autogroups.
 fn raise_priority() -> std::io::Result<()> {
     rustix::process::setpriority_process(None, NICE)?;
-    // A terminal's other programs are not ours to prefer; and not every kernel has the file.
-    // In a process namespace the session may have begun outside: its number is 0 here then.
+    // Only a session leader changes the autogroup, which would otherwise include the terminal's
+    // other processes. In a PID namespace the session id is 0 if the session began outside. Not
+    // every kernel has the file.
     if nix::unistd::getsid(None)? == nix::unistd::getpid() {
         let _ = std::fs::write("/proc/self/autogroup", NICE.to_string());
     }
     Ok(())
 }
 
-/// Keeps what is in memory there, so that no renewal waits for a swapped-out page [E7]. Pages are
-/// locked when they are first used: all at once would cost 25 MiB of stacks nobody uses.
+/// Locks memory so that a renewal never waits for a swapped-out page. Pages are locked on first
+/// use; locking everything up front would pin 25 MiB of unused stacks.
 fn lock_memory() -> std::io::Result<()> {
     use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
-    // A limit would be an allocation that fails later, when the user is dropped.
+    // With a finite limit, allocations would start to fail once privileges are dropped.
     if setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY).is_err() {
         let (soft, _hard) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
         if soft != RLIM_INFINITY {
             return Err(std::io::Error::other(format!(
-                "limited to {soft} bytes (LimitMEMLOCK=infinity lifts that)"
+                "limited to {soft} bytes (set LimitMEMLOCK=infinity)"
             )));
         }
     }
@@ -263,14 +265,14 @@ fn lock_memory() -> std::io::Result<()> {
     Ok(())
 }
 
-/// The kill of one child at the guard's start, measured, must leave room within K_hard: a whole
-/// PostgreSQL takes several times as long.
+/// Warns if the kill latency that the guard measured for one process leaves too little margin in
+/// `stop_hard`. Killing all of PostgreSQL takes several times as long.
 fn slow_kill(hello: &Hello, times: &LeaseTimes) -> Option<String> {
     let took = Duration::from_micros(hello.kill_latency_us?);
     (took * 4 > times.stop_hard).then(|| {
         format!(
-            "guard: killing one process took {took:?} at its start; {:?} for all of PostgreSQL \
-             is tight on this host (a slower preset gives it more)",
+            "guard: killing one process took {took:?} at startup; {:?} may be too short to \
+             kill all PostgreSQL processes on this host (use a slower preset)",
             times.stop_hard
         )
     })
@@ -280,13 +282,13 @@ fn make_directory(path: &Path, mode: u32, owner: Option<&Account>) -> anyhow::Re
     if path.is_dir() {
         return Ok(());
     }
-    std::fs::create_dir_all(path).with_context(|| format!("create {}", path.display()))?;
+    std::fs::create_dir_all(path).with_context(|| format!("could not create directory {}", path.display()))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
-        .with_context(|| format!("set the mode of {}", path.display()))?;
+        .with_context(|| format!("could not set the permissions of {}", path.display()))?;
     owner.map_or(Ok(()), |account| give(path, account))
 }
 
 fn give(path: &Path, account: &Account) -> anyhow::Result<()> {
     chown(path, Some(account.uid.as_raw()), Some(account.gid.as_raw()))
-        .with_context(|| format!("give {} to {}", path.display(), account.name))
+        .with_context(|| format!("could not change the owner of {} to {}", path.display(), account.name))
 }

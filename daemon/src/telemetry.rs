@@ -1,8 +1,8 @@
-//! Logging: one line an event on stderr, and in files if wanted, as text or JSON, each with this member and its
-//! epoch; the level can be changed while it runs. Also how an error chain is printed.
+//! Logging to stderr and optionally to files, as text or JSON, with a level adjustable at run time.
 //!
-//! The one surprise: member and epoch are written by the line's own format, not by a span. A span's
-//! recorded field is fixed once printed, and the epoch changes while one loop turns on.
+//! Each event is one line that includes the member and the epoch. The formatter adds them instead
+//! of a span, because a span's fields are fixed once formatted while the epoch changes during a
+//! loop.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -23,39 +23,40 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-/// Libraries that say much that is no news to an operator; added to a bare level. openraft calls
-/// every lost heartbeat an error; what matters of it is told by `raft/`.
+/// Directives added to a bare level to silence noisy libraries. openraft logs every lost heartbeat
+/// as an error; the `raft` module logs the ones that matter.
 const QUIET: &str = "openraft=off,sled=warn,h2=warn,hyper=warn,tonic=warn,tower=warn,rustls=warn";
 
-/// So much of the newest lines is remembered, for `clusterctl bundle`. Unit: bytes.
+/// Bytes of recent log lines kept in memory for `clusterctl bundle`.
 const REMEMBERED: usize = 512 * 1024;
 
-/// How lines are written.
+/// Log line format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 /// Why logging could not be set up or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Neither a level nor directives.
+    /// The text is neither a level nor a list of directives.
     #[error(
-        "`{0}` is no log level (error, warn, info, debug, trace, or like info,clusterd::raft=debug)"
+        "invalid log level `{0}`: expected error, warn, info, debug, trace, or directives \
+         such as info,clusterd::raft=debug"
     )]
     BadLevel(String),
-    /// Set up twice, or taken down.
+    /// Logging was set up twice or has been shut down.
     #[error("logging is not available: {0}")]
     Unavailable(String),
-    /// No file can be written there.
+    /// The log directory is not writable.
     #[error("log.directory: {0}")]
     Directory(#[from] tracing_appender::rolling::InitError),
 }
 
-/// The logging that was set up; cheap to clone.
+/// Handle to the logging system. Cheap to clone.
 #[derive(Clone)]
 pub struct Telemetry {
     filter: reload::Handle<EnvFilter, Registry>,
@@ -64,7 +65,8 @@ pub struct Telemetry {
     files: Files,
 }
 
-/// Files, once there are any. A thread of its own writes them: a disk that stands still costs lines and holds nobody up.
+/// The log files, once configured. A separate thread writes them, so a stalled disk loses lines
+/// instead of blocking the daemon.
 #[derive(Clone, Default)]
 struct Files(Arc<OnceLock<(NonBlocking, WorkerGuard)>>);
 
@@ -81,8 +83,8 @@ impl std::io::Write for Files {
     }
 }
 
-/// The newest lines. Nobody ever waits for it: a line that comes while somebody else writes or reads is
-/// on stderr alone, because the lease's thread writes lines, too.
+/// Buffer of recent lines. The lease thread also logs, so writers never block: a line that finds
+/// the buffer locked is not added to it.
 #[derive(Clone, Default)]
 struct Recent(Arc<Mutex<Remembered>>);
 
@@ -94,12 +96,12 @@ struct Remembered {
 
 impl Recent {
     fn text(&self) -> Option<String> {
-        let kept = match self.0.try_lock() {
-            Ok(kept) => kept,
-            Err(TryLockError::Poisoned(kept)) => kept.into_inner(),
+        let buffer = match self.0.try_lock() {
+            Ok(buffer) => buffer,
+            Err(TryLockError::Poisoned(buffer)) => buffer.into_inner(),
             Err(TryLockError::WouldBlock) => return None,
         };
-        let all: Vec<u8> = kept.lines.iter().flatten().copied().collect();
+        let all: Vec<u8> = buffer.lines.iter().flatten().copied().collect();
         Some(String::from_utf8_lossy(&all).into_owned())
     }
 }
@@ -107,14 +109,14 @@ impl Recent {
 impl std::io::Write for Recent {
     /// One call is one line: the layer writes each event whole.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        if let Ok(mut kept) = self.0.try_lock() {
-            kept.lines.push_back(line.to_vec());
-            kept.bytes += line.len();
-            while kept.bytes > REMEMBERED {
-                let Some(oldest) = kept.lines.pop_front() else {
+        if let Ok(mut buffer) = self.0.try_lock() {
+            buffer.lines.push_back(line.to_vec());
+            buffer.bytes += line.len();
+            while buffer.bytes > REMEMBERED {
+                let Some(oldest) = buffer.lines.pop_front() else {
                     break;
                 };
-                kept.bytes -= oldest.len();
+                buffer.bytes -= oldest.len();
             }
         }
         Ok(line.len())
@@ -132,10 +134,10 @@ impl fmt::Debug for Telemetry {
 }
 
 impl Telemetry {
-    /// Sets the process's logging up, on stderr; `fields` are in every line.
+    /// Sets up logging to stderr, adding `fields` to every line.
     ///
     /// # Errors
-    /// The level will not do, or logging is already set up.
+    /// The level is invalid, or logging is already set up.
     pub fn start(
         style: Style,
         level: &str,
@@ -151,11 +153,11 @@ impl Telemetry {
             epoch: Arc::clone(&epoch),
         };
         let (recent, files) = (Recent::default(), Files::default());
-        let (also, too) = (recent.clone(), files.clone());
-        let beside = (move || also.clone()).and(move || too.clone());
+        let (recent_writer, file_writer) = (recent.clone(), files.clone());
+        let extra_writers = (move || recent_writer.clone()).and(move || file_writer.clone());
         let layer = tracing_subscriber::fmt::layer()
             .event_format(lines)
-            .with_writer(std::io::stderr.and(beside));
+            .with_writer(std::io::stderr.and(extra_writers));
         tracing_subscriber::registry()
             .with(filter)
             .with(layer)
@@ -169,11 +171,11 @@ impl Telemetry {
         })
     }
 
-    /// From now on every line also goes to a file below `directory`, a new one each day (UTC); the newest `keep` stay.
-    /// Called as the user that will make the later ones.
+    /// Also writes to files in `directory`, rotated daily (UTC), keeping the latest `keep`. Call it
+    /// after dropping privileges, as the user that will create the later files.
     ///
     /// # Errors
-    /// No file can be written there.
+    /// The directory is not writable.
     pub fn write_files(&self, directory: &Path, keep: u32) -> Result<(), Error> {
         let appender = RollingFileAppender::builder()
             .rotation(Rotation::DAILY)
@@ -181,20 +183,20 @@ impl Telemetry {
             .filename_suffix("log")
             .max_log_files(keep as usize)
             .build(directory)?;
-        // Only the first call counts.
+        // Only the first call has an effect.
         let _ = self.files.0.set(tracing_appender::non_blocking(appender));
         Ok(())
     }
 
-    /// The newest lines; none while one is being written.
+    /// The recent log lines; `None` while a line is being written.
     pub fn recent(&self) -> Option<String> {
         self.recent.text()
     }
 
-    /// Changes the level of the running process.
+    /// Changes the log level.
     ///
     /// # Errors
-    /// The level will not do; nothing changed.
+    /// The level is invalid; nothing changed.
     pub fn set_level(&self, level: &str) -> Result<(), Error> {
         let filter = parse_level(level)?;
         self.filter
@@ -202,13 +204,14 @@ impl Telemetry {
             .map_err(|error| Error::Unavailable(error.to_string()))
     }
 
-    /// The epoch that lines carry from now on.
+    /// Sets the epoch included in subsequent lines.
     pub fn set_epoch(&self, epoch: u64) {
         self.epoch.store(epoch, Ordering::Relaxed);
     }
 }
 
-/// A bare level keeps the libraries quiet; directives are taken as they are.
+/// Parses a bare level, which also silences noisy libraries, or a list of directives, which is used
+/// as given.
 fn parse_level(level: &str) -> Result<EnvFilter, Error> {
     let level = level.trim();
     let bad = || Error::BadLevel(level.to_owned());
@@ -229,7 +232,7 @@ fn parse_level(level: &str) -> Result<EnvFilter, Error> {
     EnvFilter::builder().parse(directives).map_err(|_| bad())
 }
 
-/// An error with every cause, as `could not start: read control file: No such file`.
+/// Formats an error with all its causes, as in `could not start: read control file: No such file`.
 pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -253,7 +256,7 @@ struct Lines {
     epoch: Arc<AtomicU64>,
 }
 
-/// The fields of one event, in their order.
+/// The fields of one event, in order.
 #[derive(Default)]
 struct Fields {
     message: String,
@@ -310,15 +313,15 @@ where
     ) -> fmt::Result {
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let given = |name: &str| fields.others.iter().any(|(other, _)| *other == name);
+        let has_field = |name: &str| fields.others.iter().any(|(other, _)| *other == name);
         let mut context_fields: Vec<(&str, serde_json::Value)> = Vec::new();
-        if !given("member") {
+        if !has_field("member") {
             context_fields.push(("member", serde_json::Value::from(self.member.as_str())));
         }
-        if !given("epoch") {
+        if !has_field("epoch") {
             context_fields.push(("epoch", self.epoch.load(Ordering::Relaxed).into()));
         }
-        for (name, value) in self.more.iter().filter(|(name, _)| !given(name)) {
+        for (name, value) in self.more.iter().filter(|(name, _)| !has_field(name)) {
             context_fields.push((name, value.as_str().into()));
         }
         let spans = spans_of(context);
@@ -346,7 +349,7 @@ where
     S: Subscriber + for<'span> LookupSpan<'span>,
     N: for<'writer> FormatFields<'writer> + 'static,
 {
-    let mut found = Vec::new();
+    let mut spans = Vec::new();
     if let Some(scope) = context.event_scope() {
         for span in scope.from_root() {
             let extensions = span.extensions();
@@ -354,12 +357,12 @@ where
                 .get::<FormattedFields<N>>()
                 .map(|f| f.fields.clone());
             match fields.filter(|fields| !fields.is_empty()) {
-                Some(fields) => found.push(format!("{}{{{fields}}}", span.name())),
-                None => found.push(span.name().to_owned()),
+                Some(fields) => spans.push(format!("{}{{{fields}}}", span.name())),
+                None => spans.push(span.name().to_owned()),
             }
         }
     }
-    found.join(":")
+    spans.join(":")
 }
 
 /// One line about to be written.
@@ -389,7 +392,7 @@ impl Line<'_> {
             meta.level(),
             meta.target()
         )?;
-        // One event is one line, whatever a program printed.
+        // Keep each event on one line, even if it contains a subprocess's output.
         write!(writer, "{}", self.fields.message.replace('\n', "\\n"))?;
         for (name, value) in self.all() {
             match value {
@@ -523,29 +526,29 @@ mod tests {
             let line = [format!("{number} ").as_bytes(), &line[..], b"\n"].concat();
             recent.write_all(&line).expect("never fails");
         }
-        let text = recent.text().expect("nobody writes");
+        let text = recent.text().expect("buffer is not locked");
         assert!(text.len() <= REMEMBERED && text.len() > REMEMBERED - 2000);
-        assert!(text.lines().last().is_some_and(|it| it.starts_with("999 ")));
+        assert!(text.lines().last().is_some_and(|last| last.starts_with("999 ")));
         let held = recent.0.lock().expect("not poisoned");
-        assert_eq!(recent.text(), None, "nobody waits");
+        assert_eq!(recent.text(), None, "reading must not block");
         drop(held);
     }
 
     #[test]
     fn lines_go_to_files_once_there_is_a_folder_and_the_newest_files_stay() {
-        let folder = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         for day in ["2026-01-01", "2026-01-02"] {
-            let old = folder.path().join(format!("clusterd.{day}.log"));
+            let old = dir.path().join(format!("clusterd.{day}.log"));
             std::fs::write(old, "old").expect("written");
         }
         logged(Style::Text, |telemetry| {
             let mut files = telemetry.files.clone();
             files.write_all(b"before\n").expect("never fails");
-            telemetry.write_files(folder.path(), 2).expect("writable");
+            telemetry.write_files(dir.path(), 2).expect("writable");
             files.write_all(b"after\n").expect("never fails");
         });
-        // Its writer ends with the last one who could write.
-        let files = std::fs::read_dir(folder.path()).expect("readable");
+        // The writer flushes and stops when the last handle is dropped.
+        let files = std::fs::read_dir(dir.path()).expect("readable");
         let mut names: Vec<_> = files.flatten().map(|file| file.path()).collect();
         names.sort();
         assert_eq!(names.len(), 2, "{names:?}");

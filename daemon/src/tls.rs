@@ -1,5 +1,6 @@
-//! Certificates: reads the PEM files once, checks that they fit together, and hands out what the
-//! two listeners and the clients need. All problems are named at once, each with its key.
+//! Loads and validates the TLS files, and builds the configuration for listeners and clients.
+//!
+//! All problems are reported together, each with its configuration key.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,44 +13,44 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
 
-/// Which requests over HTTP need a certificate that the authority has signed.
+/// Which HTTP requests need a client certificate signed by the CA.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HttpClientAuth {
-    /// None.
+    /// No request.
     #[default]
     None,
-    /// Those that change something.
+    /// Requests that change state.
     Writes,
-    /// Every one: no connection without it.
+    /// All requests; connections without a certificate are refused.
     All,
 }
 
-/// Where the files are.
+/// Locations of the TLS files, and the client authentication policy.
 #[derive(Clone)]
 pub struct TlsFiles {
-    /// This member's certificate, then its chain.
+    /// This member's certificate, followed by its chain.
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// What that is encrypted with, if it is.
+    /// Password of the private key, if it is encrypted.
     pub key_password: Option<String>,
-    /// The authority that signed the members' certificates.
+    /// The CA that signed the members' certificates.
     pub authority: PathBuf,
-    /// Only clients with a certificate signed by `authority` may talk gRPC.
+    /// Whether gRPC clients need a certificate signed by `authority`.
     pub client_auth: bool,
-    /// The same over HTTP.
+    /// Which HTTP requests need such a certificate.
     pub http_client_auth: HttpClientAuth,
 }
 
-/// The files will not do.
+/// The TLS files are invalid.
 #[derive(Debug, thiserror::Error)]
-#[error("the TLS files cannot be used: {}", problems.join("; "))]
+#[error("invalid TLS files: {}", problems.join("; "))]
 pub struct Error {
-    /// Each as `key: what is wrong`.
+    /// One `key: problem` message each.
     pub problems: Vec<String>,
 }
 
-/// Certificates, read and checked.
+/// Loaded and validated certificates.
 #[derive(Clone)]
 pub struct Tls {
     identity: Identity,
@@ -66,10 +67,10 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads and checks the files.
+    /// Reads and validates the files.
     ///
     /// # Errors
-    /// Every file that cannot be read or parsed, and a key that does not fit its certificate.
+    /// Every file that cannot be read or parsed, and a key that does not match its certificate.
     pub fn load(files: &TlsFiles) -> Result<Tls, Error> {
         let mut problems = Vec::new();
         let certificate = read("security.tls_cert", &files.certificate, &mut problems);
@@ -94,7 +95,7 @@ impl Tls {
             Ok(config) => Some(config),
             Err(error) if problems.is_empty() => {
                 problems.push(format!(
-                    "security.tls_key: does not fit security.tls_cert ({error})"
+                    "security.tls_key: does not match security.tls_cert ({error})"
                 ));
                 None
             }
@@ -112,7 +113,7 @@ impl Tls {
         }
     }
 
-    /// For the gRPC listener.
+    /// Configuration for the gRPC listener.
     pub fn grpc_server(&self) -> ServerTlsConfig {
         let config = ServerTlsConfig::new().identity(self.identity.clone());
         if self.client_auth {
@@ -122,19 +123,19 @@ impl Tls {
         }
     }
 
-    /// For calls to other members, whose certificates the authority must have signed.
+    /// Configuration for calls to other members, whose certificates must be signed by the CA.
     pub fn client(&self) -> ClientTlsConfig {
         ClientTlsConfig::new()
             .ca_certificate(self.authority.clone())
             .identity(self.identity.clone())
     }
 
-    /// Which requests over HTTP need a certificate.
+    /// Which HTTP requests need a client certificate.
     pub fn http_client_auth(&self) -> HttpClientAuth {
         self.http_client_auth
     }
 
-    /// For the HTTP listener.
+    /// Configuration for the HTTP listener.
     pub fn http_server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.http)
     }
@@ -147,7 +148,7 @@ fn read(key: &str, path: &Path, problems: &mut Vec<String>) -> Vec<u8> {
     })
 }
 
-/// The key as others read it: not encrypted any more, if it was.
+/// Returns the key as unencrypted PEM, decrypting it if necessary.
 fn decrypted(pem: Vec<u8>, files: &TlsFiles, problems: &mut Vec<String>) -> Vec<u8> {
     let text = String::from_utf8_lossy(&pem);
     if !text.contains(EncryptedPrivateKeyInfo::PEM_LABEL) {
@@ -192,7 +193,7 @@ fn certificates(
         Ok(found) if !found.is_empty() => found,
         Ok(_) => {
             problems.push(format!(
-                "{key}: {} holds no PEM certificate",
+                "{key}: {} contains no PEM certificate",
                 path.display()
             ));
             Vec::new()
@@ -218,7 +219,7 @@ fn private_key(
     PrivateKeyDer::from_pem_slice(pem)
         .map_err(|error| {
             problems.push(format!(
-                "security.tls_key: {} holds no usable PEM private key ({error})",
+                "security.tls_key: {} contains no usable PEM private key ({error})",
                 path.display()
             ));
         })
@@ -242,7 +243,7 @@ fn http_config(
         }
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = match clients {
-            // Whoever only reads needs none.
+            // Read-only requests need no certificate.
             HttpClientAuth::Writes => verifier.allow_unauthenticated(),
             HttpClientAuth::None | HttpClientAuth::All => verifier,
         };
@@ -262,12 +263,12 @@ mod tests {
 
     #[test]
     fn every_problem_is_named_with_its_key() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let junk = folder.path().join("junk.pem");
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let junk = dir.path().join("junk.pem");
         std::fs::write(&junk, "not a certificate").expect("written");
         let files = TlsFiles {
             certificate: junk.clone(),
-            key: folder.path().join("missing.pem"),
+            key: dir.path().join("missing.pem"),
             key_password: None,
             authority: junk,
             client_auth: false,
@@ -284,9 +285,9 @@ mod tests {
 
     #[test]
     fn a_key_of_another_certificate_is_refused() {
-        let folder = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary folder");
         let write = |name: &str, text: String| {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             std::fs::write(&path, text).expect("written");
             path
         };
@@ -304,7 +305,7 @@ mod tests {
         files.key = write("other.key", other.signing_key.serialize_pem());
         let error = Tls::load(&files).expect_err("refused");
         assert!(
-            error.to_string().contains("security.tls_key: does not fit"),
+            error.to_string().contains("security.tls_key: does not match"),
             "{error}"
         );
     }

@@ -1,4 +1,4 @@
-//! The task behind a `Guard`: it owns the socket, and connects again by itself.
+//! The task behind a `Guard` handle: owns the socket and reconnects automatically.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::{Call, Error, GuardState, QUEUE};
 
-/// Pause before connecting again.
+/// Delay before reconnecting.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The guard's status is asked for when nobody has for so long.
+/// Interval at which the guard's status is polled when no caller has requested it.
 const STATUS_EVERY: Duration = Duration::from_millis(500);
 
 /// The task behind a `Guard`.
@@ -51,10 +51,11 @@ impl Link {
         }
     }
 
-    /// Until the connection breaks; whoever waits then gets `Disconnected` by the dropped sender.
+    /// Serves one connection until it breaks. Waiting callers then get `Disconnected`, because
+    /// their senders are dropped.
     async fn serve(&mut self, stream: UnixStream) -> Served {
         let (read, mut write) = stream.into_split();
-        // A reader of its own: reading a line must not be cancelled half-way by an order.
+        // Read in a separate task, so that a new request cannot cancel a partly read line.
         let (lines, mut received) = mpsc::channel(QUEUE);
         let reader = tokio::spawn(read_lines(read, lines));
         let mut pending = Pending::default();
@@ -69,14 +70,15 @@ impl Link {
                 line = received.recv() => match line {
                     Some(GuardLine::Answer { id, outcome }) => self.note_answer(&mut pending, id, outcome),
                     Some(GuardLine::Event(event)) => {
-                        // Nobody listening is no error.
+                        // Having no subscribers is not an error.
                         let _ = self.events.send(event);
                         is_alive = pending.send(&mut write, Request::Status, None).await;
                     }
                     None => is_alive = false,
                 },
                 call = self.queue.recv() => match call {
-                    // The caller gave up: an order must not be carried out behind its back.
+                    // The caller timed out, so the request must not be executed without its
+                    // knowledge.
                     Some(call) if call.answer.is_closed() => {}
                     Some(call) => {
                         if call.request == Request::Status {
@@ -108,12 +110,12 @@ impl Link {
             }),
             Outcome::Done(_) => {}
             Outcome::Refused(refusal) => {
-                tracing::debug!(code = ?refusal.code, reason = %refusal, "the guard refused");
+                tracing::debug!(reason = %refusal, "the guard refused a request");
             }
         }
         let caller = id.and_then(|id| pending.callers.remove(&id));
         if let Some(caller) = caller {
-            // A caller that gave up does not mind.
+            // The caller may have timed out.
             let _ = caller.send(match outcome {
                 Outcome::Done(answer) => Ok(answer),
                 Outcome::Refused(refusal) => Err(Error::Refused(refusal)),
@@ -131,7 +133,7 @@ enum Served {
 }
 
 impl Pending {
-    /// False: the connection is broken.
+    /// Sends a request. Returns false if the connection is broken.
     pub(super) async fn send(
         &mut self,
         write: &mut OwnedWriteHalf,
@@ -143,7 +145,7 @@ impl Pending {
         let mut text = match serde_json::to_vec(&RequestLine { id, request }) {
             Ok(text) if text.len() < LINE_LIMIT => text,
             Ok(text) => {
-                let message = format!("an order of {} bytes is too long", text.len());
+                let message = format!("a request of {} bytes is too long", text.len());
                 return refuse_here(caller, message);
             }
             Err(error) => return refuse_here(caller, error.to_string()),
@@ -173,7 +175,7 @@ async fn read_lines(read: OwnedReadHalf, lines: mpsc::Sender<GuardLine>) {
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "could not read a line of the guard");
+                tracing::warn!(%error, "could not parse a message from the guard");
                 return;
             }
         }

@@ -1,12 +1,13 @@
-//! The daemon's side of the guard: start it, talk to it, and act when it is gone.
+//! Client for `clusterd-guard`: starts it, sends it requests and cleans up if it dies.
 //!
-//! Three ways in, for three callers. `GuardConnection` (re-exported) blocks with a limit and is for
-//! the lease thread, which must not depend on the runtime. `Guard` is for the runtime: a cloneable
-//! handle to one task that owns the socket and connects again by itself. `kill_cgroup` is for the
-//! case that the guard is gone while PostgreSQL's processes may not be.
+//! - `GuardConnection` blocks with a timeout. It is for the lease thread, which must not depend on
+//!   the async runtime.
+//! - `Guard` is a cloneable async handle to a task that owns the socket and reconnects
+//!   automatically.
+//! - `kill_cgroup` kills PostgreSQL processes that may have outlived the guard.
 //!
-//! The surprise: after `TimedOut` or `Disconnected` it is not known whether the guard acted. Ask for
-//! the status; every order is either idempotent or names the process set it is for.
+//! After `TimedOut` or `Disconnected` it is unknown whether the guard acted; query its status.
+//! Every request is either idempotent or names the process set that it applies to.
 
 mod link;
 mod process;
@@ -25,62 +26,62 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use link::Link;
 pub use process::{GuardOptions, kill_cgroup, spawn_guard};
 
-/// Orders waiting for the task; a full queue makes callers wait.
+/// Capacity of the request queue; callers wait when it is full.
 const QUEUE: usize = 64;
 
-/// Events a slow listener may be behind; it then learns that it lost some.
+/// Events buffered for a slow subscriber before it is notified that it has lagged.
 const EVENTS: usize = 256;
 
-/// Why an order brought nothing.
+/// Why a request to the guard failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The guard did nothing, for this reason.
-    #[error("the guard refused")]
+    /// The guard refused the request and did nothing.
+    #[error("the guard refused the request")]
     Refused(#[source] Refusal),
     /// No answer in time; it is not known whether the guard acted.
     #[error("the guard did not answer within {limit:?}")]
     TimedOut {
-        /// The limit.
+        /// The timeout.
         limit: Duration,
     },
     /// The connection broke before the answer; it is not known whether the guard acted.
-    #[error("the connection to the guard broke")]
+    #[error("the connection to the guard was lost")]
     Disconnected,
-    /// The answer is not one to this question.
-    #[error("the guard answered something else: {0}")]
+    /// The answer does not match the request.
+    #[error("unexpected answer from the guard: {0}")]
     Unexpected(String),
-    /// The guard's program or its log could not be used.
+    /// The guard's executable or log file could not be used.
     #[error("could not {operation} {path}")]
     Start {
-        /// Verb.
+        /// The operation that failed, as a verb.
         operation: &'static str,
-        /// Object.
+        /// The file concerned.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The guard ended instead of serving; its log says why.
-    #[error("the guard ended with {status} (see {log})")]
+    /// The guard exited during startup; its log has the reason.
+    #[error("the guard exited with {status} (see {log})")]
     Ended {
-        /// How.
+        /// The exit status.
         status: std::process::ExitStatus,
         /// Its log file.
         log: PathBuf,
     },
-    /// The tool's guard was replaced by another one, which killed what it found.
-    #[error("the guard was replaced while the tool ran")]
+    /// The guard that ran the tool was replaced, and its successor killed the tool.
+    #[error("the guard was restarted while the tool was running")]
     GuardReplaced,
 }
 
-/// What is known of the guard; kept over a lost connection, so that the control group's path is
-/// still there when the guard is not.
+/// The last known state of the guard. It is kept after a disconnect, so that the cgroup path is
+/// still available when the guard has died.
 #[derive(Debug, Clone, Default)]
 pub struct GuardState {
     /// Whether `status` is being kept up to date.
     pub is_connected: bool,
-    /// Who the guard is, or was.
+    /// The guard's latest handshake.
     pub hello: Option<Hello>,
-    /// What it said last.
+    /// The guard's latest status.
     pub status: Option<Status>,
 }
 
@@ -89,7 +90,7 @@ struct Call {
     answer: oneshot::Sender<Result<Answer, Error>>,
 }
 
-/// A handle to the guard for the runtime; clones share one connection.
+/// An async handle to the guard; clones share one connection.
 #[derive(Debug, Clone)]
 pub struct Guard {
     calls: mpsc::Sender<Call>,
@@ -99,9 +100,9 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Starts the task that owns the connection. It ends when the last clone is dropped.
+    /// Starts the task that owns the connection. It stops when the last clone is dropped.
     ///
-    /// `limit` bounds each order, connecting included.
+    /// `limit` is the timeout for each request, including the time to connect.
     pub fn connect(socket: PathBuf, limit: Duration) -> Self {
         let (calls, queue) = mpsc::channel(QUEUE);
         let (publish, state) = watch::channel(GuardState::default());
@@ -121,7 +122,7 @@ impl Guard {
         }
     }
 
-    /// The same connection with another limit, for orders that take longer.
+    /// A handle to the same connection with a different timeout, for slow requests.
     pub fn with_limit(&self, limit: Duration) -> Self {
         Self {
             limit,
@@ -129,17 +130,17 @@ impl Guard {
         }
     }
 
-    /// The latest known state; changes at every event and several times a second.
+    /// Subscribes to the guard's state, which is updated on every event and several times a second.
     pub fn state(&self) -> watch::Receiver<GuardState> {
         self.state.clone()
     }
 
-    /// Events from now on. A lost connection may lose some: the state tells what is true.
+    /// Subscribes to future events. Events can be lost on a disconnect; `state` is authoritative.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.events.subscribe()
     }
 
-    /// Who the guard is.
+    /// Requests the guard's handshake.
     ///
     /// # Errors
     /// See `Error`.
@@ -150,7 +151,7 @@ impl Guard {
         }
     }
 
-    /// Everything as it is now.
+    /// Requests the guard's current status.
     ///
     /// # Errors
     /// See `Error`.
@@ -161,21 +162,21 @@ impl Guard {
         }
     }
 
-    /// Starts a postmaster as a standby; answers its set.
+    /// Starts a postmaster as a standby and returns its process set id and process id.
     ///
     /// # Errors
     /// See `Error`; the guard refuses unless the process set is verified empty.
     pub async fn start_postmaster(
         &self,
-        order: StartPostmaster,
+        request: StartPostmaster,
     ) -> Result<(u64, ProcessId), Error> {
-        match self.call(Request::StartPostmaster(order)).await? {
+        match self.call(Request::StartPostmaster(request)).await? {
             Answer::Started { set_id, postmaster } => Ok((set_id, postmaster)),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Sets or extends the deadline; answers the one in force.
+    /// Sets or extends the deadline and returns the one in effect.
     ///
     /// # Errors
     /// See `Error`.
@@ -186,7 +187,7 @@ impl Guard {
         }
     }
 
-    /// Asks the postmaster to stop; answered when the signal is sent.
+    /// Asks the postmaster to stop; returns once the signal is sent.
     ///
     /// # Errors
     /// See `Error`.
@@ -194,7 +195,7 @@ impl Guard {
         self.signal(Request::Stop { set_id, mode }).await
     }
 
-    /// Asks the postmaster to read its configuration again.
+    /// Asks the postmaster to reload its configuration.
     ///
     /// # Errors
     /// See `Error`.
@@ -202,7 +203,8 @@ impl Guard {
         self.signal(Request::Reload { set_id }).await
     }
 
-    /// Asks the postmaster to look for the `promote` file; needs a deadline in force for `epoch`.
+    /// Signals the postmaster to check for the `promote` file; requires a valid deadline for
+    /// `epoch`.
     ///
     /// # Errors
     /// See `Error`.
@@ -210,10 +212,10 @@ impl Guard {
         self.signal(Request::Promote { set_id, epoch }).await
     }
 
-    /// Gives a child of the postmaster the daemon's priority.
+    /// Raises a child of the postmaster to the daemon's priority.
     ///
     /// # Errors
-    /// See `Error`; a guard of an earlier version does not know it.
+    /// See `Error`; older guards do not support this request.
     pub async fn hasten(&self, set_id: u64, pid: i32) -> Result<(), Error> {
         match self.call(Request::Hasten { set_id, pid }).await? {
             Answer::Acknowledged => Ok(()),
@@ -221,10 +223,10 @@ impl Guard {
         }
     }
 
-    /// Kills every process of this PostgreSQL and waits for the verification.
+    /// Kills every process of this PostgreSQL and waits until that is verified.
     ///
     /// # Errors
-    /// See `Error`; after `TimedOut` the kill goes on.
+    /// See `Error`; the kill continues after `TimedOut`.
     pub async fn kill(&self, reason: &str) -> Result<KillReport, Error> {
         self.killed(Request::Kill {
             reason: reason.to_owned(),
@@ -232,7 +234,7 @@ impl Guard {
         .await
     }
 
-    /// Kills PostgreSQL processes of our data directory that are not ours.
+    /// Kills PostgreSQL processes in this data directory that the guard did not start.
     ///
     /// # Errors
     /// See `Error`.
@@ -240,29 +242,29 @@ impl Guard {
         self.killed(Request::KillForeign).await
     }
 
-    /// Starts a tool; answers the guard's id for it.
+    /// Starts a tool and returns the guard's id for it.
     ///
     /// # Errors
     /// See `Error`.
-    pub async fn run_tool(&self, order: RunTool) -> Result<u64, Error> {
-        match self.call(Request::RunTool(order)).await? {
+    pub async fn run_tool(&self, request: RunTool) -> Result<u64, Error> {
+        match self.call(Request::RunTool(request)).await? {
             Answer::ToolStarted { id, .. } => Ok(id),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Starts a tool and waits until it ends, however long that is (bound it outside, and stop the
-    /// tool if the wait is given up: dropping the future does not).
+    /// Starts a tool and waits without a timeout until it exits. Dropping the future does not stop
+    /// the tool, so a caller that stops waiting must stop it.
     ///
     /// # Errors
     /// See `Error`.
-    pub async fn run_tool_to_end(&self, order: RunTool) -> Result<Exit, Error> {
+    pub async fn run_tool_to_end(&self, request: RunTool) -> Result<Exit, Error> {
         let guard_pid = self.hello().await?.pid;
-        let id = self.run_tool(order).await?;
+        let id = self.run_tool(request).await?;
         self.tool_end(id, guard_pid).await
     }
 
-    /// Waits until the tool ends and acknowledges it. `guard_pid` is that of the guard that
+    /// Waits until the tool exits and acknowledges it. `guard_pid` identifies the guard that
     /// started it.
     ///
     /// # Errors
@@ -290,7 +292,7 @@ impl Guard {
         }
     }
 
-    /// Asks a tool to end, or kills it with everything it started.
+    /// Asks a tool to exit, or kills it with all its descendants.
     ///
     /// # Errors
     /// See `Error`.
@@ -298,7 +300,7 @@ impl Guard {
         self.signal(Request::StopTool { id, how }).await
     }
 
-    /// Forgets an ended tool.
+    /// Makes the guard discard its record of an exited tool.
     ///
     /// # Errors
     /// See `Error`.
@@ -320,7 +322,7 @@ impl Guard {
         }
     }
 
-    /// Any order.
+    /// Sends any request.
     ///
     /// # Errors
     /// See `Error`.

@@ -1,4 +1,4 @@
-//! The guard as a process: how it is started, and how PostgreSQL's processes are killed when it is gone.
+//! Starts the guard process, and kills PostgreSQL's processes if the guard has died.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,17 +16,17 @@ use super::Error;
 /// How a guard is started.
 #[derive(Debug, Clone)]
 pub struct GuardOptions {
-    /// The guard's program; none: `clusterd-guard` beside this program.
+    /// The guard's executable; by default `clusterd-guard` in the daemon's directory.
     pub program: Option<PathBuf>,
     /// Its socket; the directory must exist.
     pub socket: PathBuf,
     /// The data directory it guards; need not exist yet.
     pub data_dir: PathBuf,
-    /// This member's durable record: see the guard's `stranger`.
+    /// This member's durable record, which the guard uses to recognize an unmanaged server.
     pub member_record: PathBuf,
     /// User PostgreSQL runs as; needed when the guard is to be root.
     pub user: Option<String>,
-    /// `auto`, `none` or the path of a parent group.
+    /// `auto`, `none` or the path of a parent cgroup.
     pub cgroup: String,
     /// SCHED_FIFO priority, 0 for none.
     pub realtime_priority: u8,
@@ -34,15 +34,15 @@ pub struct GuardOptions {
     pub watchdog: Option<(PathBuf, u32)>,
     /// Log file, appended to.
     pub log: PathBuf,
-    /// How long to wait until it serves; it first kills what an earlier guard left.
+    /// Startup timeout. The guard first kills any processes left by its predecessor.
     pub limit: Duration,
 }
 
-/// Uses the guard that serves the socket, or starts one in a session of its own (as root, if this
-/// process kept root as its saved user) and waits until it serves.
+/// Connects to the guard on the socket, or starts one in a new session (as root, if that is the
+/// saved user id) and waits until it answers.
 ///
 /// # Errors
-/// It could not be started, ended, or did not serve in time.
+/// The guard could not be started, exited, or did not answer in time.
 pub async fn spawn_guard(options: &GuardOptions) -> Result<Hello, Error> {
     if let Some(hello) = ask(&options.socket).await {
         return Ok(hello);
@@ -54,7 +54,7 @@ pub async fn spawn_guard(options: &GuardOptions) -> Result<Hello, Error> {
             return Ok(hello);
         }
         if let Ok(Some(status)) = child.try_wait() {
-            // Another one may have been faster and hold the lock.
+            // Another guard may have started first and taken the lock.
             return ask(&options.socket).await.ok_or_else(|| Error::Ended {
                 status,
                 log: options.log.clone(),
@@ -95,7 +95,7 @@ fn start(options: &GuardOptions) -> Result<tokio::process::Child, Error> {
         .arg(&options.cgroup)
         .arg("--realtime-priority")
         .arg(options.realtime_priority.to_string())
-        // Nothing of the daemon's environment, least of all its systemd socket, is the guard's.
+        // The guard must not inherit the daemon's environment, especially its systemd socket.
         .env_clear()
         .envs(mutants::handed_on())
         .current_dir("/")
@@ -113,7 +113,7 @@ fn start(options: &GuardOptions) -> Result<tokio::process::Child, Error> {
             .arg(seconds.to_string());
     }
     sys::own_session_as_root(command.as_std_mut());
-    // Dropping the child later does not end it; the runtime reaps it should it end first.
+    // Dropping the child does not kill it; the runtime reaps it if it exits first.
     command.spawn().map_err(|source| Error::Start {
         operation: "start",
         path: program,
@@ -122,31 +122,31 @@ fn start(options: &GuardOptions) -> Result<tokio::process::Child, Error> {
 }
 
 fn beside_this_program() -> Result<PathBuf, Error> {
-    let own = std::env::current_exe().map_err(|source| Error::Start {
+    let executable = std::env::current_exe().map_err(|source| Error::Start {
         operation: "find",
-        path: "the running program".into(),
+        path: "the clusterd executable".into(),
         source,
     })?;
-    Ok(own.with_file_name("clusterd-guard"))
+    Ok(executable.with_file_name("clusterd-guard"))
 }
 
-/// One hello with a short limit; none if nobody serves.
+/// Attempts one handshake with a short timeout; `None` if no guard answers.
 async fn ask(socket: &Path) -> Option<Hello> {
     let socket = socket.to_owned();
-    let asked = tokio::task::spawn_blocking(move || {
+    let handshake = tokio::task::spawn_blocking(move || {
         GuardConnection::connect(&socket, Duration::from_secs(1))
             .ok()?
             .hello()
             .ok()
     });
-    asked.await.ok().flatten()
+    handshake.await.ok().flatten()
 }
 
-/// Kills everything in a control group the guard left behind, and says whether the kernel confirmed
-/// within `limit` that nobody is in it. Blocks.
+/// Kills every process in a cgroup left by the guard. Returns whether the kernel reported the
+/// cgroup empty within `limit`. Blocks.
 ///
 /// # Errors
-/// The group could not be killed; one that does not exist has nobody in it.
+/// The cgroup could not be killed. One that does not exist counts as empty.
 pub fn kill_cgroup(group: &Path, limit: Duration) -> io::Result<bool> {
     let end = clock::boottime() + limit;
     loop {

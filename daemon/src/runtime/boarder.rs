@@ -1,4 +1,4 @@
-//! The board: what is on it first, and who makes it anew.
+//! Builds the initial `LocalStatus` and publishes updates to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,9 +22,10 @@ use crate::reconcile::member_loop::Looked;
 use crate::startup::Prepared;
 use crate::telemetry::Telemetry;
 
-/// The board is made anew at least this often.
+/// Maximum interval between two updates.
 const BOARD_EVERY: Duration = Duration::from_millis(500);
-/// The leader answers a report within this, as a rule: one board for both, when the report brings no news.
+/// The leader normally answers a report within this time. If the report has no significant change,
+/// one update covers both the report and the answer.
 const ANSWERED: Duration = Duration::from_millis(20);
 
 pub(super) fn first_board(config: &Config, durable: &DurableRecord, prepared: &Prepared) -> Board {
@@ -50,7 +51,7 @@ pub(super) fn first_board(config: &Config, durable: &DurableRecord, prepared: &P
 }
 
 pub(super) fn first_report(config: &Config, durable: &DurableRecord) -> MemberReport {
-    let kept = durable.get();
+    let record = durable.get();
     MemberReport {
         member: config.name.clone(),
         node: NodeId(0),
@@ -58,14 +59,14 @@ pub(super) fn first_report(config: &Config, durable: &DurableRecord) -> MemberRe
         version: env!("CARGO_PKG_VERSION").to_owned(),
         addresses: config.advertise.clone(),
         tags: config.tags.clone(),
-        incarnation: kept.incarnation,
+        incarnation: record.incarnation,
         system_identifier: None,
         server_version: None,
         postgres: PostgresStatus::Unknown {
-            why: "the group has not formed yet".to_owned(),
+            why: "the Raft group has not formed yet".to_owned(),
         },
-        min_epoch: kept.min_epoch,
-        used: kept.used,
+        min_epoch: record.min_epoch,
+        used: record.used,
         seal: None,
         set_is_empty: false,
         lease_left_ms: None,
@@ -78,11 +79,11 @@ pub(super) fn first_report(config: &Config, durable: &DurableRecord) -> MemberRe
         done_request: None,
         sync: None,
         checkpointed: Default::default(),
-        verdict: "not formed yet".to_owned(),
+        verdict: "waiting for the Raft group to form".to_owned(),
     }
 }
 
-/// Makes the board anew whenever something on it has changed.
+/// Publishes a new `LocalStatus` whenever one of its inputs changes.
 pub(super) struct Boarder {
     pub(super) store: ClusterStore,
     pub(super) backend: Arc<Backend>,
@@ -114,7 +115,7 @@ impl Boarder {
                 () = coalesced::sleep(BOARD_EVERY) => {}
             }
             if is_reported && !self.has_news() {
-                // Without an answer the board is made with what there is.
+                // If no answer arrives, publish the data already available.
                 let answered = tokio::time::timeout(ANSWERED, self.view.changed()).await;
                 if matches!(answered, Ok(Ok(()))) {
                     merged_at = now();
@@ -125,17 +126,17 @@ impl Boarder {
                 elections_won += 1;
             }
             was_leader = is_leader;
-            let board = self.make(merged_at, elections_won);
-            self.telemetry.set_epoch(board.state.epoch().0);
-            self.board.send_replace(Arc::new(board));
+            let status = self.make(merged_at, elections_won);
+            self.telemetry.set_epoch(status.state.epoch().0);
+            self.board.send_replace(Arc::new(status));
         }
     }
 
-    /// Whether this member's own report says what the board does not.
+    /// Whether this member's report differs significantly from the published one.
     fn has_news(&self) -> bool {
         let report = self.report.borrow();
-        let board = self.board.borrow();
-        report.as_ref().is_some_and(|it| is_news(&board.own, it))
+        let status = self.board.borrow();
+        report.as_ref().is_some_and(|latest| is_news(&status.own, latest))
     }
 
     fn make(&self, merged_at: Moment, elections_won: u64) -> Board {
@@ -153,8 +154,8 @@ impl Boarder {
             .flat_map(|view| view.verdicts.clone())
             .map(|line| line.arrived(merged_at))
             .collect();
-        let told = self.callbacks.told();
-        verdicts.extend(told.iter().filter_map(callback_line));
+        let callback_results = self.callbacks.told();
+        verdicts.extend(callback_results.iter().filter_map(callback_line));
         let copies = self.copies.borrow().clone();
         verdicts.extend(copies.iter().filter_map(copy_line));
         verdicts.extend(line);
@@ -198,48 +199,48 @@ impl Boarder {
                 .as_ref()
                 .map(|view| view.failovers.clone())
                 .unwrap_or_default(),
-            callbacks: told,
+            callbacks: callback_results,
             copies,
             joiners: self.store.joiners().into_iter().map(joiner).collect(),
         }
     }
 }
 
-fn joiner(asked: group::Joiner) -> Joiner {
-    let kind = match asked.kind.as_str() {
+fn joiner(request: group::Joiner) -> Joiner {
+    let kind = match request.kind.as_str() {
         "witness" => MemberKind::Witness,
         _ => MemberKind::Database,
     };
     Joiner {
-        name: asked.name,
-        peer: asked.address,
+        name: request.name,
+        peer: request.address,
         kind,
     }
 }
 
-/// A copy of the repository that cannot be kept up.
+/// A verdict for a repository mirror whose last update failed.
 fn copy_line(copy: &RepositoryCopy) -> Option<VerdictLine> {
-    let why = copy.failure.as_ref()?;
+    let error = copy.failure.as_ref()?;
     Some(VerdictLine {
         rule: "backup-copy".to_owned(),
         code: "copy-failed".to_owned(),
         text: format!(
-            "{} is no whole copy of the repository: {why}",
+            "repository copy {} is incomplete: {error}",
             copy.repository
         ),
         since: copy.since,
     })
 }
 
-/// How the newest callback of a kind went, as `status` and `explain` show it.
-fn callback_line(told: &callbacks::Told) -> Option<VerdictLine> {
-    let last = told.last.as_ref()?;
+/// A verdict for the latest run of a callback, as shown by `status` and `explain`.
+fn callback_line(result: &callbacks::Told) -> Option<VerdictLine> {
+    let last = result.last.as_ref()?;
     let code = match last.is_done {
         true => "callback-done",
         false => "callback-failed",
     };
     Some(VerdictLine {
-        rule: told.kind.word().to_owned(),
+        rule: result.kind.word().to_owned(),
         code: code.to_owned(),
         text: last.text.clone(),
         since: last.at,

@@ -1,4 +1,4 @@
-//! Everything that runs once the group has formed: the loops, and the channels between them.
+//! Starts the control loops and background tasks once the Raft group has formed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -46,7 +46,7 @@ use super::parts::{
     backs_up_primary_only, backup_programs, copies_of, followed_programs, reads_repository,
 };
 
-/// Everything `start_loops` puts together.
+/// The components that `start_loops` connects.
 pub(super) struct Built<'a> {
     pub(super) config: &'a Config,
     pub(super) prepared: Prepared,
@@ -72,7 +72,7 @@ pub(super) struct Built<'a> {
     pub(super) reserve: Reserve,
 }
 
-/// What runs.
+/// Handles to the running components.
 pub(super) struct Running {
     pub(super) lease: crate::lease::LeaseKeeper,
     pub(super) guard: Option<Guard>,
@@ -80,21 +80,21 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Resolves with a sentence when a part has failed that this process cannot replace: the guard
-    /// is gone. Its processes are killed here, and the next start makes a new guard.
+    /// Resolves with an error message if the guard dies, which this process cannot repair. Kills
+    /// the guard's remaining processes first; the next daemon start spawns a new guard.
     pub(super) async fn failed(&self) -> String {
         let Some(guard) = &self.guard else {
             return std::future::pending().await;
         };
         let mut state = guard.state();
-        // Reachable once, then lost for longer than a restart of the connection takes.
+        // Wait for the first connection, then for an outage that outlasts a reconnect.
         let _ = state.wait_for(|state| state.is_connected).await;
         loop {
             if state.wait_for(|state| !state.is_connected).await.is_err() {
                 return std::future::pending().await;
             }
-            let back = state.wait_for(|state| state.is_connected);
-            if tokio::time::timeout(Duration::from_millis(500), back)
+            let reconnected = state.wait_for(|state| state.is_connected);
+            if tokio::time::timeout(Duration::from_millis(500), reconnected)
                 .await
                 .is_err()
             {
@@ -105,16 +105,23 @@ impl Running {
             let killed = tokio::task::spawn_blocking(move || {
                 crate::guard_client::kill_cgroup(&group, Duration::from_secs(5))
             });
-            tracing::error!(outcome = ?killed.await, "the guard is gone; PostgreSQL is killed");
+            let outcome = match killed.await {
+                Ok(Ok(true)) => "killed PostgreSQL".to_owned(),
+                Ok(Ok(false)) => "some PostgreSQL processes have not exited yet".to_owned(),
+                Ok(Err(error)) => format!("could not kill PostgreSQL: {error}"),
+                Err(error) => format!("could not kill PostgreSQL: {error}"),
+            };
+            tracing::error!("the guard has died; {outcome}");
         } else {
-            tracing::error!("the guard is gone; the kernel stops PostgreSQL");
+            tracing::error!("the guard has died; the kernel will stop PostgreSQL");
         }
-        "the guard is gone; clusterd stops, so that its next start makes a new one".to_owned()
+        "the guard has died; clusterd is exiting so that its next start spawns a new one".to_owned()
     }
 }
 
-/// Starts everything; what touches PostgreSQL or its directory begins when the hold is released.
-pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
+/// Starts all tasks. Those that touch PostgreSQL or its data directory wait until the returned hold
+/// is released.
+pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place) {
     let Built {
         config,
         prepared,
@@ -123,13 +130,13 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         durable,
         secret,
         tls,
-        late,
+        late: deferred,
         ..
-    } = built;
+    } = components;
     let lease = prepared.lease.clone();
     let backend = Arc::new(Backend {
         me: config.name.clone(),
-        daemon_start: built.daemon_start.clone(),
+        daemon_start: components.daemon_start.clone(),
         store: store.clone(),
         peers: Peers::new(config.name.clone(), secret, tls.as_ref().map(Tls::client)),
         reports: Arc::new(Reports::default()),
@@ -137,9 +144,9 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         refused: std::sync::atomic::AtomicU64::default(),
         postgres: server
             .as_ref()
-            .map(|(postgres, _, _)| (postgres.clone(), built.beside.clone())),
+            .map(|(postgres, _, _)| (postgres.clone(), components.beside.clone())),
     });
-    late.set(Arc::clone(&backend));
+    deferred.set(Arc::clone(&backend));
 
     let times = store.timers();
     let (renew_limit, renew_limits) = watch::channel(times.renew * 2);
@@ -151,9 +158,9 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
     let is_current = watch::Sender::new(false);
     let report = watch::Sender::new(None);
     let seen = watch::Sender::new(PostgresStatus::Unknown {
-        why: "not looked at yet".into(),
+        why: "not checked yet".into(),
     });
-    let verdict = watch::Sender::new(Looked::default());
+    let loop_status = watch::Sender::new(Looked::default());
     let audited = watch::Sender::new(None);
     let restoring = watch::Sender::new(None);
     let copied = watch::Sender::new(Vec::new());
@@ -162,22 +169,22 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
     let has_archive_command = archiver.is_some_and(|archiver| archiver.archive_command.is_some());
     if has_archive_command {
         let socket = backup::external::socket(&config.state_dir);
-        built.beside.spawn(backup::external::check_epochs(
+        components.beside.spawn(backup::external::check_epochs(
             socket,
             durable.clone(),
-            built.board.subscribe(),
+            components.board.subscribe(),
         ));
     }
     let findings = Arc::new(Findings::with_archive(
-        built.archive,
+        components.archive,
         audited.subscribe(),
         restoring.subscribe(),
         (reads_repository(config), backs_up_primary_only(config)),
         archiver.is_some_and(|archiver| archiver.restore_command.is_some()),
     ));
-    built.beside.spawn(readiness::watch_state_volume(
+    components.beside.spawn(readiness::watch_state_volume(
         config.state_dir.clone(),
-        built.reserve,
+        components.reserve,
         Arc::clone(&findings),
     ));
     tokio::spawn(readiness::watch_raft_timers(
@@ -190,7 +197,7 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         seen: seen.subscribe(),
         heard: view.subscribe(),
     };
-    let kept = watch::Sender::new(Kept::default());
+    let quorum_status = watch::Sender::new(Kept::default());
     let high_water = HighWater::open(&config.state_dir);
     let actor = server.as_ref().map(|(postgres, guard, _)| Actor {
         me: config.name.clone(),
@@ -201,24 +208,24 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         proposer: Arc::clone(&backend) as Arc<dyn Propose>,
         merged: merged.subscribe(),
         applied: store.watch(),
-        callbacks: built.callbacks.clone(),
-        poolers: built.poolers.clone(),
-        repository: (built.planner.clone()).map(|it| Arc::new(it) as Arc<dyn Repository>),
+        callbacks: components.callbacks.clone(),
+        poolers: components.poolers.clone(),
+        repository: (components.planner.clone()).map(|planner| Arc::new(planner) as Arc<dyn Repository>),
         followed: followed_programs(config)
-            .map(|it| Arc::new(backup::Followed(it)) as Arc<dyn Repository>),
+            .map(|programs| Arc::new(backup::Followed(programs)) as Arc<dyn Repository>),
         prefers_repository: config
             .postgres
             .as_ref()
-            .is_some_and(|it| it.clone_from_backup),
-        anew: built.anew.clone(),
+            .is_some_and(|postgres| postgres.clone_from_backup),
+        anew: components.anew.clone(),
     });
-    built.poolers.start(built.board.subscribe(), now);
-    let told = webhooks::start(&config.webhooks, &built.board.subscribe());
-    if let Err(error) = told {
-        tracing::error!(%error, "webhooks are not sent");
+    components.poolers.start(components.board.subscribe(), now);
+    let webhooks_started = webhooks::start(&config.webhooks, &components.board.subscribe());
+    if let Err(error) = webhooks_started {
+        tracing::error!(%error, "could not start webhook delivery");
     }
     if let Some((postgres, _, _)) = &server {
-        let chores = Chores {
+        let tasks = Chores {
             me: config.name.clone(),
             postgres: postgres.clone(),
             seen: seen.subscribe(),
@@ -233,26 +240,26 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
             store: store.clone(),
             report: report.subscribe(),
             findings: Arc::clone(&findings),
-            kept: kept.clone(),
+            kept: quorum_status.clone(),
         };
         let scrubs =
-            Box::pin(Scrubber::new(chores.clone(), durable.clone()).run(is_current.subscribe()));
-        let shutdown = built.shutdown.clone();
+            Box::pin(Scrubber::new(tasks.clone(), durable.clone()).run(is_current.subscribe()));
+        let shutdown = components.shutdown.clone();
         let start = released(hold.release.subscribe(), async move {
-            chores.start();
+            tasks.start();
             tokio::spawn(scrubs);
             if has_archive_command {
-                tokio::spawn(chores.watch_archive_command());
+                tokio::spawn(tasks.watch_archive_command());
             }
             keeper.run(shutdown).await;
         });
-        built.beside.spawn(start);
+        components.beside.spawn(start);
     }
     let node = NodeId(store.identity().node_id);
     let reporter = Reporter {
         backend: Arc::clone(&backend),
         own: report.subscribe(),
-        looked: verdict.subscribe(),
+        looked: loop_status.subscribe(),
         stands_still_after: times.lease * 3,
         merged: merged.clone(),
         view: view.clone(),
@@ -263,43 +270,43 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         me: config.name.clone(),
         postgres: server.as_ref().map(|(postgres, _, _)| postgres.clone()),
         folder: snapshot::folder(&config.state_dir),
-        repository: config.backup.as_ref().map(|it| it.repository.clone()),
-        board: built.board.subscribe(),
+        repository: config.backup.as_ref().map(|backup| backup.repository.clone()),
+        board: components.board.subscribe(),
         is_current: is_current.subscribe(),
         propose: Arc::clone(&backend) as Arc<dyn Propose>,
-        turn: built.turn,
+        turn: components.turn,
     };
-    if let (Some(backups), Some(programs)) = (built.backups, backup_programs(config)) {
+    if let (Some(backups), Some(programs)) = (components.backups, backup_programs(config)) {
         backups
             .beside
             .spawn(Arc::clone(&backups.shelf).monitor(Arc::clone(&findings)));
-        let interval = config.backup.as_ref().map(|it| it.audit_interval);
-        if let Some(interval) = interval.filter(|it| !it.is_zero()) {
+        let interval = config.backup.as_ref().map(|backup| backup.audit_interval);
+        if let Some(interval) = interval.filter(|interval| !interval.is_zero()) {
             let auditor = backup::Auditor {
                 me: config.name.clone(),
                 programs: programs.clone(),
-                board: built.board.subscribe(),
+                board: components.board.subscribe(),
                 clock: now,
                 interval,
                 told: audited,
                 tidings: Arc::clone(&backups.tidings),
             };
-            let beside = backups.beside.clone();
-            beside.spawn(auditor.run(built.shutdown.clone()));
+            let backup_runtime = backups.beside.clone();
+            backup_runtime.spawn(auditor.run(components.shutdown.clone()));
         }
         if let Some(copies) = copies_of(config) {
             let copier = backup::Copier {
                 me: config.name.clone(),
                 programs: programs.clone(),
                 copies,
-                board: built.board.subscribe(),
+                board: components.board.subscribe(),
                 clock: now,
                 told: copied,
             };
-            let beside = backups.beside.clone();
-            beside.spawn(copier.run(built.shutdown.clone()));
+            let backup_runtime = backups.beside.clone();
+            backup_runtime.spawn(copier.run(components.shutdown.clone()));
         }
-        if let Some(planner) = built.planner {
+        if let Some(planner) = components.planner {
             let rebuilder = backup::Rebuilder {
                 me: config.name.clone(),
                 planner,
@@ -307,44 +314,44 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
                 propose: Arc::clone(&backend) as Arc<dyn Propose>,
                 told: restoring,
             };
-            let beside = backups.beside.clone();
-            beside.spawn(rebuilder.run(built.shutdown.clone()));
+            let backup_runtime = backups.beside.clone();
+            backup_runtime.spawn(rebuilder.run(components.shutdown.clone()));
         }
         let cataloguer = backup::Cataloguer {
             tidings: Arc::clone(&backups.tidings),
-            board: built.board.subscribe(),
+            board: components.board.subscribe(),
             propose: Arc::clone(&backend) as Arc<dyn Propose>,
         };
-        let beside = backups.beside.clone();
-        beside.spawn(cataloguer.run(built.shutdown.clone()));
+        let backup_runtime = backups.beside.clone();
+        backup_runtime.spawn(cataloguer.run(components.shutdown.clone()));
         let keeper = backup::Keeper {
             me: config.name.clone(),
-            daemon_start: built.daemon_start.clone(),
+            daemon_start: components.daemon_start.clone(),
             programs,
             backups,
-            board: built.board.subscribe(),
+            board: components.board.subscribe(),
             is_current: is_current.subscribe(),
             propose: Arc::clone(&backend) as Arc<dyn Propose>,
         };
-        keeper.start(built.shutdown.clone());
+        keeper.start(components.shutdown.clone());
     }
-    let boarder = Boarder {
+    let publisher = Boarder {
         store: store.clone(),
         backend: Arc::clone(&backend),
         report: report.subscribe(),
-        verdict: verdict.subscribe(),
+        verdict: loop_status.subscribe(),
         view: view.subscribe(),
         not_granted: prepared.not_granted,
-        callbacks: built.callbacks.clone(),
+        callbacks: components.callbacks.clone(),
         copies,
-        board: built.board,
-        telemetry: built.telemetry,
+        board: components.board,
+        telemetry: components.telemetry,
     };
     let member_loop = MemberLoop {
         who: Introduction {
             me: config.name.clone(),
             node,
-            daemon_start: built.daemon_start,
+            daemon_start: components.daemon_start,
             addresses: config.advertise.clone(),
             tags: config.tags.clone(),
             server_version: server
@@ -358,16 +365,16 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         lease: lease.clone(),
         findings,
         high_water,
-        kept: kept.subscribe(),
+        kept: quorum_status.subscribe(),
         merged: merged.subscribe(),
         is_current: is_current.subscribe(),
-        clones_in_place: config.postgres.as_ref().is_some_and(|it| it.clone_in_place),
-        leaving: built.leaving.subscribe(),
-        callbacks: built.callbacks,
+        clones_in_place: config.postgres.as_ref().is_some_and(|postgres| postgres.clone_in_place),
+        leaving: components.leaving.subscribe(),
+        callbacks: components.callbacks,
         outlets: Outlets {
             report,
             seen,
-            verdict,
+            verdict: loop_status,
         },
     };
     let founding = Founding {
@@ -385,13 +392,13 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
         backend,
         founding,
     };
-    let loop_runs = member_loop.run(built.shutdown.clone());
-    built
+    let loop_runs = member_loop.run(components.shutdown.clone());
+    components
         .beside
         .spawn(released(hold.release.subscribe(), loop_runs));
-    tokio::spawn(reporter.run(built.shutdown.clone()));
-    tokio::spawn(cluster_loop.run(built.shutdown.clone()));
-    tokio::spawn(boarder.run(built.shutdown));
+    tokio::spawn(reporter.run(components.shutdown.clone()));
+    tokio::spawn(cluster_loop.run(components.shutdown.clone()));
+    tokio::spawn(publisher.run(components.shutdown));
     let running = Running {
         lease,
         guard: server.map(|(_, _, guard)| guard),
@@ -400,21 +407,21 @@ pub(super) fn start_loops(built: Built) -> (Running, Hold, snapshot::Place) {
     (running, hold, snapshots)
 }
 
-/// Runs a task once the hold is released; never, when it is dropped before.
+/// Runs `task` once the hold is released, or never if the hold is dropped first.
 async fn released(mut release: watch::Receiver<bool>, task: impl Future<Output = ()>) {
     if release.wait_for(|go| *go).await.is_ok() {
         task.await;
     }
 }
 
-/// A changed preset reaches the lease thread and the limits of renewals.
+/// Propagates a change of the timing preset to the lease thread and the renewal timeout.
 async fn follow_times(
     store: ClusterStore,
     lease: crate::lease::LeaseKeeper,
     limit: watch::Sender<Duration>,
 ) {
     let mut applied = store.watch();
-    let mut known = None;
+    let mut current = None;
     loop {
         let preset = {
             let state = applied.borrow_and_update();
@@ -424,13 +431,13 @@ async fn follow_times(
                 .as_ref()
                 .map(|_| state.state.settings.preset)
         };
-        if preset != known
+        if preset != current
             && let Some(preset) = preset
         {
             let times = preset.times();
             lease.set_times(times);
             limit.send_replace(times.renew * 2);
-            known = Some(preset);
+            current = Some(preset);
         }
         if applied.changed().await.is_err() {
             return;

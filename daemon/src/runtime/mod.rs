@@ -1,5 +1,7 @@
-//! The only place that builds parts and starts tasks. Read it from top to bottom: the order is
-//! disk, listeners, Raft, PostgreSQL, loops; shutdown is the reverse, and never touches PostgreSQL.
+//! Builds the daemon's components and starts its tasks.
+//!
+//! The startup order is disk, listeners, Raft, PostgreSQL, control loops. Shutdown runs in reverse
+//! and leaves PostgreSQL running.
 
 mod boarder;
 mod loops;
@@ -36,44 +38,44 @@ use parts::{
 };
 use signals::Signals;
 
-/// What a run begins with.
+/// The inputs to `run`.
 pub struct Given {
-    /// The config file, checked.
+    /// The validated configuration.
     pub config: Config,
-    /// What needed root.
+    /// The result of privileged startup.
     pub prepared: Prepared,
-    /// The log.
+    /// Logging control.
     pub telemetry: Telemetry,
-    /// A server that runs already, and becomes the cluster's.
+    /// A running server to be taken over by the cluster.
     pub take_over: Option<TakeOver>,
-    /// How this process begins anew when its files have changed.
+    /// Re-executes the daemon when its configuration files change.
     pub anew: Anew,
 }
 
-/// Runs this member until it is told to stop. With `take_over`, its loops begin only after the server
-/// that runs in its data directory has been stopped. Whatever touches PostgreSQL or its files runs
-/// in the runtime `beside` this one: a disk that stands still must not hold up a renewal.
+/// Runs this member until it is signalled to stop. With `take_over`, the control loops start only
+/// after the existing server has been stopped. Work that touches PostgreSQL or its files runs on
+/// `io_runtime`, so that a stalled disk cannot delay a lease renewal.
 ///
 /// # Errors
-/// It could not start, or a part that cannot be done without has failed.
-pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
+/// Startup failed, or an essential component has failed.
+pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
     let Given {
         config,
         prepared,
         telemetry,
         take_over,
-        anew,
-    } = given;
-    // Disk. (The ports were tried before anything was made: see startup.)
+        anew: reexec,
+    } = inputs;
+    // Disk. (`startup` has already checked the ports.)
     let reserve = raft::Reserve::in_directory(&config.state_dir.join("raft"));
     reserve.release_for_state_files();
     let durable = DurableRecord::open(&config.state_dir)?;
     let (stop, shutdown) = watch::channel(false);
     let daemon_start = format!("{:016x}", rand::random::<u64>());
 
-    // PostgreSQL, as a façade: nothing is started yet.
+    // The PostgreSQL handle; the server is not started yet.
     let server = match &config.postgres {
-        Some(_) => Some(beside.spawn(open_postgres(config.clone())).await??),
+        Some(_) => Some(io_runtime.spawn(open_postgres(config.clone())).await??),
         None => None,
     };
     let data_dir = match &take_over {
@@ -84,17 +86,17 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
     let callbacks = start_callbacks(&config, &shutdown)?;
     let poolers = Poolers::open(config.pgbouncer.as_ref(), &config.state_dir)?;
 
-    // Listeners: forming goes over them.
+    // Listeners, which are needed to form the Raft group.
     let secret = ClusterSecret::new(config.security.cluster_secret.expose().trim().as_bytes());
     let tls = config.security.tls.clone();
-    let late = LateBackend::default();
+    let deferred = LateBackend::default();
     let inbox = Inbox::new(secret.clone());
-    let board = watch::Sender::new(Arc::new(first_board(&config, &durable, &prepared)));
+    let status = watch::Sender::new(Arc::new(first_board(&config, &durable, &prepared)));
     let leaving = watch::Sender::new(false);
-    let turn = Arc::new(tokio::sync::Mutex::new(()));
+    let backup_lock = Arc::new(tokio::sync::Mutex::new(()));
     let backups = match (&config.backup, &server) {
         (Some(backup), Some((postgres, _, _))) => {
-            let place = backup::Place {
+            let context = backup::Place {
                 me: config.name.clone(),
                 repository: backup.repository.clone(),
                 options: backup.options.clone(),
@@ -103,11 +105,11 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
                 state_dir: config.state_dir.clone(),
                 postgres: postgres.clone(),
                 durable: durable.clone(),
-                board: board.subscribe(),
+                board: status.subscribe(),
                 clock: now,
-                turn: Arc::clone(&turn),
+                turn: Arc::clone(&backup_lock),
             };
-            Some(backup::start(place, shutdown.clone())?)
+            Some(backup::start(context, shutdown.clone())?)
         }
         (Some(_) | None, _) => None,
     };
@@ -116,12 +118,12 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
             Some(backup::Planner {
                 programs,
                 postgres: postgres.clone(),
-                board: board.subscribe(),
+                board: status.subscribe(),
             })
         }
         (Some(_) | None, _) => None,
     };
-    let (backups, archive) = backups.map(|it| (it.backups, it.archive)).unzip();
+    let (backups, archive) = backups.map(|started| (started.backups, started.archive)).unzip();
     let options = api::Options {
         http: config.listen.http.to_string(),
         grpc: config.listen.grpc.to_string(),
@@ -138,17 +140,17 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
     let mut listeners = Listeners::open(&options).await?;
     listeners.open_local(&config.state_dir);
     let parts = api::Parts {
-        board: board.subscribe(),
+        board: status.subscribe(),
         lease: Arc::new(prepared.lease.clone()),
-        propose: Arc::new(late.clone()),
-        peer: Arc::new(late.clone()),
-        try_settings: Arc::new(late.clone()),
+        propose: Arc::new(deferred.clone()),
+        peer: Arc::new(deferred.clone()),
+        try_settings: Arc::new(deferred.clone()),
         local: Arc::new(Local {
             me: config.name.clone(),
-            board: board.subscribe(),
-            propose: Arc::new(late.clone()),
+            board: status.subscribe(),
+            propose: Arc::new(deferred.clone()),
             postgres: server.as_ref().map(|server| server.0.clone()),
-            beside: beside.clone(),
+            beside: io_runtime.clone(),
             leaving: leaving.clone(),
             callbacks: callbacks.clone(),
             telemetry: telemetry.clone(),
@@ -158,10 +160,10 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
         foresight: Arc::new(BoardForesight),
         backups: backups
             .clone()
-            .map(|it| Arc::new(it) as Arc<dyn api::BackupControl>),
+            .map(|backups| Arc::new(backups) as Arc<dyn api::BackupControl>),
         restores: planner
             .clone()
-            .map(|it| Arc::new(it) as Arc<dyn api::RestoreControl>),
+            .map(|planner| Arc::new(planner) as Arc<dyn api::RestoreControl>),
         snapshots: api::snapshots::Shelf {
             folder: snapshot::folder(&config.state_dir),
             recipients: backup_recipients(&config),
@@ -175,16 +177,16 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
     };
     let serving = tokio::spawn(listeners.serve(options, parts, shutdown.clone()));
     tokio::spawn(say_what_forming_waits_for(inbox.clone()));
-    let mut signals = Signals::new(anew.clone())?;
+    let mut signals = Signals::new(reexec.clone())?;
 
-    // Raft: waits until the group has formed or this member is let in.
+    // Raft: wait until the group has formed or this member has been admitted.
     let raft_options = raft_options(&config, data_dir, tls.as_ref());
     let store = tokio::select! {
         started = raft::start_with_timers(raft_options, inbox, config.raft_preset) => started?,
         () = signals.any() => return Ok(()),
     };
 
-    // Loops.
+    // Control loops.
     let facade = server.as_ref().map(|server| server.0.clone());
     let first = first_report(&config, &durable);
     let record = durable.clone();
@@ -196,26 +198,26 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
         durable,
         secret,
         tls,
-        late,
-        board,
+        late: deferred,
+        board: status,
         leaving,
         daemon_start,
         shutdown: shutdown.clone(),
         telemetry,
-        beside: &beside,
+        beside: &io_runtime,
         archive,
-        turn,
+        turn: backup_lock,
         backups,
         planner,
         callbacks: callbacks.clone(),
         poolers,
-        anew,
+        anew: reexec,
         reserve,
     });
     snapshot::start(snapshots, shutdown.clone())?;
-    tracing::info!(node = %store.identity().node_id, "serves");
+    tracing::info!(node = %store.identity().node_id, "clusterd is ready");
     if let Some((take_over, postgres)) = take_over.zip(facade) {
-        let place = Place {
+        let context = Place {
             config: &config,
             store: &store,
             postgres: &postgres,
@@ -223,7 +225,7 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
             durable: &record,
         };
         let handed_over = tokio::select! {
-            handed_over = take_over.hand_over(&place, first) => handed_over?,
+            handed_over = take_over.hand_over(&context, first) => handed_over?,
             () = signals.end() => {
                 take_over.tell_interrupted();
                 return Ok(());
@@ -235,7 +237,7 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
     }
     hold.release.send_replace(true);
 
-    // Until told to stop, or a part has failed.
+    // Run until a stop signal arrives or a component fails.
     let ended = tokio::select! {
         () = signals.any() => Ok(()),
         served = serving => match served {
@@ -245,32 +247,43 @@ pub async fn run(given: Given, beside: Handle) -> anyhow::Result<()> {
         },
         why = running.failed() => Err(anyhow::anyhow!(why)),
     };
-    // The guard and PostgreSQL go on under the last deadline.
-    tracing::info!("stops; PostgreSQL goes on under its guard");
+    // The guard and PostgreSQL keep running under the last lease deadline.
+    tracing::info!("clusterd is stopping; PostgreSQL keeps running under the guard");
     let _ = stop.send(true);
     running.lease.stop();
     tokio::join!(store.shutdown(), callbacks.ended());
     ended
 }
 
-/// The guard of a member whose old server has just been stopped; its control group.
+/// Starts the guard after a takeover has stopped the old server, and returns its cgroup.
 async fn late_guard(config: &Config) -> anyhow::Result<Option<std::path::PathBuf>> {
     let hello = startup::reach_guard(config).await?;
-    for wish in startup::missing(&hello) {
-        tracing::warn!("{wish}");
+    for message in startup::missing(&hello) {
+        tracing::warn!("{message}");
     }
     Ok(hello.cgroup_path)
 }
 
 async fn say_what_forming_waits_for(inbox: Inbox) {
     let mut status = inbox.status();
-    let mut said = None;
+    let mut logged = None;
     loop {
-        let now = status.borrow_and_update().clone();
-        if said.as_ref() != Some(&now) {
-            tracing::info!(group = ?now, "group");
+        let current = status.borrow_and_update().clone();
+        if logged.as_ref() != Some(&current) {
+            match &current {
+                raft::GroupStatus::Starting => tracing::info!("opening the Raft store"),
+                raft::GroupStatus::Waiting(reason) => {
+                    tracing::info!(reason = reason.as_str(), "waiting to join the Raft group");
+                }
+                raft::GroupStatus::Member(identity) => tracing::info!(
+                    cluster_id = identity.cluster_id.as_str(),
+                    generation = identity.generation,
+                    node = identity.node_id,
+                    "joined the Raft group"
+                ),
+            }
         }
-        said = Some(now);
+        logged = Some(current);
         if status.changed().await.is_err() {
             return;
         }

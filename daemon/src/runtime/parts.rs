@@ -1,4 +1,4 @@
-//! Parts that are built from the config file alone, and what they are built with.
+//! Builds components and their options from the configuration.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,34 +21,34 @@ use crate::raft::{self, DataDir, ListedMember, RaftOptions};
 use crate::reconcile::durable::DurableRecord;
 use crate::tls::Tls;
 
-/// Orders to the guard from the runtime.
+/// Timeout for requests from the runtime to the guard.
 const GUARD_LIMIT: Duration = Duration::from_secs(5);
 
-/// The programs that this member's own file names.
+/// Starts the callback workers configured for this member.
 pub(super) fn start_callbacks(
     config: &Config,
     shutdown: &watch::Receiver<bool>,
 ) -> anyhow::Result<Callbacks> {
-    let place = callbacks::Place {
+    let context = callbacks::Place {
         cluster: config.cluster.clone(),
         me: config.name.clone(),
         clock: now,
     };
     let programs = callbacks::Kind::ALL.into_iter().filter_map(|kind| {
-        let named = config.callbacks.get(kind.word())?;
+        let callback = config.callbacks.get(kind.word())?;
         let program = callbacks::Program {
-            command: named.command.clone(),
-            time_limit: named.time_limit,
+            command: callback.command.clone(),
+            time_limit: callback.time_limit,
         };
         Some((kind, program))
     });
-    Callbacks::start(&place, programs.collect(), shutdown)
+    Callbacks::start(&context, programs.collect(), shutdown)
 }
 
 pub(super) async fn open_postgres(
     config: Config,
 ) -> anyhow::Result<(Postgres, Arc<GuardSupervisor>, Guard)> {
-    let postgres = config.postgres.as_ref().context("a witness has none")?;
+    let postgres = config.postgres.as_ref().context("a witness has no PostgreSQL")?;
     let secret = |secret: &crate::config::Secret| Secret::new(secret.expose());
     let role = |role: &crate::config::RoleConfig| Role {
         name: role.name.clone(),
@@ -114,7 +114,7 @@ pub(super) async fn open_postgres(
     Ok((facade, supervisor, guard))
 }
 
-/// A file is archived once the repository and the operator's own archiver both have it.
+/// A WAL file counts as archived once both the repository and the external archiver have it.
 fn archive_command(config: &Config) -> Option<String> {
     let socket = backup::socket(&config.state_dir);
     let own = config
@@ -135,8 +135,8 @@ pub(super) async fn data_dir_word(
     let Some(postgres) = postgres else {
         return Ok(DataDir::None);
     };
-    let kept = durable.get();
-    if kept.incarnation.is_some() || kept.marker.is_some() {
+    let record = durable.get();
+    if record.incarnation.is_some() || record.marker.is_some() {
         return Ok(DataDir::Ours);
     }
     Ok(match postgres.data_dir_kind().await? {
@@ -144,8 +144,8 @@ pub(super) async fn data_dir_word(
         DataDirKind::Adoptable {
             system_identifier, ..
         } => DataDir::Adoptable { system_identifier },
-        DataDirKind::Unusable { why, .. } => {
-            tracing::error!(why, "the data directory cannot be used");
+        DataDirKind::Unusable { why: reason, .. } => {
+            tracing::error!(reason, "the data directory cannot be used");
             DataDir::Foreign
         }
     })
@@ -168,9 +168,10 @@ pub(super) fn raft_options(config: &Config, data_dir: DataDir, tls: Option<&Tls>
         data_dir,
         tls: tls.map(Tls::client),
         times: config.settings.times(),
-        on_failure: Arc::new(|why| {
-            // A store that failed must not be answered from again; the guard keeps its deadline.
-            eprintln!("clusterd: {why}");
+        on_failure: Arc::new(|reason| {
+            // A failed store must not serve any more requests. The guard keeps enforcing its
+            // deadline.
+            eprintln!("clusterd: {reason}");
             std::process::exit(74);
         }),
         faults: None,
@@ -179,13 +180,13 @@ pub(super) fn raft_options(config: &Config, data_dir: DataDir, tls: Option<&Tls>
     }
 }
 
-/// Whom a snapshot is encrypted for when its asker names nobody.
+/// The default encryption recipients for a snapshot.
 pub(super) fn backup_recipients(config: &Config) -> Vec<String> {
-    let readers = config.backup.iter().flat_map(|it| &it.options.recipients);
+    let readers = config.backup.iter().flat_map(|backup| &backup.options.recipients);
     readers.map(ToString::to_string).collect()
 }
 
-/// What this member reads its repository with.
+/// Options for reading this member's repository.
 pub(super) fn read_options(backup: &BackupConfig) -> cluster_backup::Options {
     let own = &backup.options.credentials;
     cluster_backup::Options {
@@ -195,7 +196,8 @@ pub(super) fn read_options(backup: &BackupConfig) -> cluster_backup::Options {
     }
 }
 
-/// What verifies and prunes; none without a repository or without a PostgreSQL.
+/// The `clusterd-backup` setup for verifying and pruning; `None` without a repository or on a
+/// witness.
 pub(super) fn backup_programs(config: &Config) -> Option<backup::Programs> {
     let backup = config.backup.as_ref()?;
     let own = &backup.options.credentials;
@@ -205,7 +207,7 @@ pub(super) fn backup_programs(config: &Config) -> Option<backup::Programs> {
     })
 }
 
-/// What makes copies of the cluster that this one follows.
+/// The `clusterd-backup` setup for restoring from the repository of the upstream cluster.
 pub(super) fn followed_programs(config: &Config) -> Option<backup::Programs> {
     reading_programs(config, config.followed.as_ref()?)
 }
@@ -229,7 +231,7 @@ fn reading_programs(config: &Config, from: &ReadRepository) -> Option<backup::Pr
     })
 }
 
-/// Other repositories that are kept as copies; none: there is none.
+/// The configured repository mirrors; `None` if there are none.
 pub(super) fn copies_of(config: &Config) -> Option<Vec<backup::CopyTo>> {
     let copies = &config.backup.as_ref()?.copies;
     (!copies.is_empty()).then(|| copies.clone().into_iter().map(copy_to).collect())
@@ -243,7 +245,8 @@ fn copy_to(copy: CopyConfig) -> backup::CopyTo {
     }
 }
 
-/// What a standby fetches WAL with that the primary does not have any more: see `restore_command`.
+/// The command that a standby uses to fetch WAL that the primary no longer has; see
+/// `restore_command`.
 fn fetch_command(config: &Config) -> Option<String> {
     let backup = config
         .backup
@@ -263,26 +266,26 @@ fn read_from(backup: &BackupConfig) -> ReadRepository {
 }
 
 fn fetching(from: &ReadRepository) -> String {
-    let shown = |path: &PathBuf| command::word(&path.display().to_string());
-    let mut words = vec![shown(&from.binary), "fetch --repository".to_owned()];
-    words.push(command::word(&from.repository));
+    let quoted = |path: &PathBuf| command::word(&path.display().to_string());
+    let mut args = vec![quoted(&from.binary), "fetch --repository".to_owned()];
+    args.push(command::word(&from.repository));
     for (flag, file) in [
         ("--credentials", &from.credentials),
         ("--identity", &from.identity),
     ] {
-        words.extend(file.as_ref().map(|file| format!("{flag} {}", shown(file))));
+        args.extend(file.as_ref().map(|file| format!("{flag} {}", quoted(file))));
     }
-    words.join(" ")
+    args.join(" ")
 }
 
-/// Whether this member can read what it stores.
+/// Whether this member can read its repository, which needs an identity if it is encrypted.
 pub(super) fn reads_repository(config: &Config) -> bool {
     let backup = config.backup.as_ref();
-    backup.is_some_and(|it| it.options.recipients.is_empty() || it.identity.is_some())
+    backup.is_some_and(|config| config.options.recipients.is_empty() || config.identity.is_some())
 }
 
-/// pgBackRest reads the files of a primary.
+/// Whether backups must run on the primary, as pgBackRest requires.
 pub(super) fn backs_up_primary_only(config: &Config) -> bool {
     let backup = config.backup.as_ref();
-    backup.is_some_and(|it| cluster_backup::pgbackrest::is_place(&it.repository))
+    backup.is_some_and(|config| cluster_backup::pgbackrest::is_place(&config.repository))
 }

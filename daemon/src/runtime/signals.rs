@@ -1,10 +1,11 @@
-//! What the system tells this process to do.
+//! Signal handling.
 
 use anyhow::Context;
 
 use crate::anew::Anew;
 
-/// SIGTERM and SIGINT end only the daemon; with SIGHUP it begins anew, with its files as they are now.
+/// SIGTERM and SIGINT stop the daemon but not PostgreSQL. SIGHUP re-executes it to reload the
+/// configuration.
 pub(super) struct Signals {
     terminate: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,
@@ -13,17 +14,17 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    pub(super) fn new(anew: Anew) -> anyhow::Result<Signals> {
+    pub(super) fn new(reexec: Anew) -> anyhow::Result<Signals> {
         use tokio::signal::unix::{SignalKind, signal};
         Ok(Signals {
-            terminate: signal(SignalKind::terminate()).context("listen for SIGTERM")?,
-            interrupt: signal(SignalKind::interrupt()).context("listen for SIGINT")?,
-            hangup: signal(SignalKind::hangup()).context("listen for SIGHUP")?,
-            anew,
+            terminate: signal(SignalKind::terminate()).context("could not install the SIGTERM handler")?,
+            interrupt: signal(SignalKind::interrupt()).context("could not install the SIGINT handler")?,
+            hangup: signal(SignalKind::hangup()).context("could not install the SIGHUP handler")?,
+            anew: reexec,
         })
     }
 
-    /// Until it is told to end. A SIGHUP waits for the next who asks for `any`.
+    /// Waits for SIGTERM or SIGINT. A SIGHUP stays pending until `stop_or_reload` is called.
     pub(super) async fn end(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -31,7 +32,7 @@ impl Signals {
         }
     }
 
-    /// The same, and begins anew meanwhile when it is asked to.
+    /// Waits for SIGTERM or SIGINT, and re-executes the daemon on SIGHUP.
     pub(super) async fn any(&mut self) {
         loop {
             tokio::select! {
@@ -43,7 +44,7 @@ impl Signals {
                 Ok(()) => self.anew.begin_or_end(),
                 Err(problems) => tracing::error!(
                     problems,
-                    "SIGHUP: nothing has changed, because the files will not do"
+                    "SIGHUP: invalid configuration; keeping the current one"
                 ),
             }
         }

@@ -1,4 +1,4 @@
-//! What a status tells of backups, verifications and the archive.
+//! Encodes the status of backups, verifications and the WAL archive.
 
 use cluster_core::model::member::ArchiveReport;
 use cluster_core::model::{
@@ -6,7 +6,7 @@ use cluster_core::model::{
 };
 use cluster_proto::v1;
 
-/// What of one kind is done by schedule; none without a schedule and without any.
+/// Encodes the scheduled runs of one kind; `None` if there is no schedule and no past run.
 pub fn scheduled_runs(state: &ClusterState, kind: RunKind) -> Option<v1::ScheduledBackups> {
     let schedule = kind.schedule(&state.settings);
     let newest = state.runs(kind).next_back();
@@ -24,7 +24,7 @@ pub fn scheduled_runs(state: &ClusterState, kind: RunKind) -> Option<v1::Schedul
 fn backup_run(run: &BackupRun) -> v1::BackupRun {
     let ended = run.ended();
     let outcome = ended.map(|(_, outcome)| outcome);
-    let mut told = v1::BackupRun {
+    let mut encoded = v1::BackupRun {
         due_unix_ms: run.due_unix_ms,
         attempt: run.attempt,
         member: run.taker.to_string(),
@@ -35,65 +35,65 @@ fn backup_run(run: &BackupRun) -> v1::BackupRun {
     };
     match outcome {
         Some(BackupOutcome::Stored { id, bytes }) => {
-            told.id.clone_from(id);
-            told.bytes = *bytes;
+            encoded.id.clone_from(id);
+            encoded.bytes = *bytes;
         }
-        Some(BackupOutcome::Verified(found)) => told.verification = Some(verification(found)),
-        Some(BackupOutcome::Pruned { what }) => told.pruned.clone_from(what),
+        Some(BackupOutcome::Verified(result)) => encoded.verification = Some(verification(result)),
+        Some(BackupOutcome::Pruned { what }) => encoded.pruned.clone_from(what),
         Some(BackupOutcome::Failed { .. }) | None => {}
     }
-    told
+    encoded
 }
 
-fn verification(found: &Verification) -> v1::Verification {
+fn verification(result: &Verification) -> v1::Verification {
     v1::Verification {
-        verdict: found.verdict.word().to_owned(),
-        level: found.level.word().to_owned(),
-        backup: found.backup.clone().unwrap_or_default(),
-        bytes: found.bytes,
-        rto_ms: found.rto_ms,
-        rpo_ms: found.rpo_ms,
-        host: found.host.clone(),
-        version: found.version.clone(),
-        postgres: found.postgres.clone().unwrap_or_default(),
-        by: found.by.clone(),
-        problems: found.problems.clone(),
+        verdict: result.verdict.word().to_owned(),
+        level: result.level.word().to_owned(),
+        backup: result.backup.clone().unwrap_or_default(),
+        bytes: result.bytes,
+        rto_ms: result.rto_ms,
+        rpo_ms: result.rpo_ms,
+        host: result.host.clone(),
+        version: result.version.clone(),
+        postgres: result.postgres.clone().unwrap_or_default(),
+        by: result.by.clone(),
+        problems: result.problems.clone(),
     }
 }
 
-/// What looking at the archive has found.
+/// Encodes the result of an archive audit.
 pub fn audit((member, audit): (&MemberName, ArchiveAudit)) -> v1::ArchiveAudit {
-    let told = v1::ArchiveAudit {
+    let encoded = v1::ArchiveAudit {
         member: member.to_string(),
         looked_unix_ms: audit.looked_unix_ms,
         failure: audit.failure.unwrap_or_default(),
         ..v1::ArchiveAudit::default()
     };
-    let Some(found) = audit.found else {
-        return told;
+    let Some(result) = audit.found else {
+        return encoded;
     };
-    let (first_backup, first_unix_ms) = found.first.unzip();
+    let (first_backup, first_unix_ms) = result.first.unzip();
     v1::ArchiveAudit {
-        found_unix_ms: Some(found.at_unix_ms),
-        backups: found.backups,
-        segments: found.segments,
+        found_unix_ms: Some(result.at_unix_ms),
+        backups: result.backups,
+        segments: result.segments,
         first_backup: first_backup.unwrap_or_default(),
         first_unix_ms,
-        missing: found.missing,
-        missing_names: found.names,
-        problems: found.problems,
-        ..told
+        missing: result.missing,
+        missing_names: result.names,
+        problems: result.problems,
+        ..encoded
     }
 }
 
-/// How far the archive is.
+/// Encodes the progress of WAL archiving.
 pub fn archive(archive: &ArchiveReport) -> v1::Archive {
     let failure = archive.failure.as_ref();
     v1::Archive {
         newest: archive.newest.clone(),
         recoverable_unix_ms: archive.recoverable_unix_ms,
         waiting: archive.waiting,
-        failure: failure.map(|it| it.why.clone()).unwrap_or_default(),
-        failing_since_unix_ms: failure.map(|it| it.since_unix_ms),
+        failure: failure.map(|failure| failure.why.clone()).unwrap_or_default(),
+        failing_since_unix_ms: failure.map(|failure| failure.since_unix_ms),
     }
 }

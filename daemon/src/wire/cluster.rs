@@ -1,4 +1,4 @@
-//! What a status tells of the cluster and its members.
+//! Encodes the status of the cluster and its members.
 
 use cluster_core::decide::explain::{Check, Outcome};
 use cluster_core::decide::{Blocked, Confirming};
@@ -10,7 +10,7 @@ use cluster_proto::v1;
 
 use super::{millis, name_or_empty};
 
-/// The word of a phase.
+/// The name of an epoch phase.
 pub fn phase(phase: Phase) -> &'static str {
     match phase {
         Phase::Granted => "granted",
@@ -19,7 +19,7 @@ pub fn phase(phase: Phase) -> &'static str {
     }
 }
 
-/// A reign, encoded.
+/// Encodes the state of an epoch.
 pub fn reign(reign: &Reign) -> v1::Reign {
     v1::Reign {
         epoch: reign.epoch.0,
@@ -34,7 +34,7 @@ pub fn reign(reign: &Reign) -> v1::Reign {
     }
 }
 
-/// A rule, encoded.
+/// Encodes a sync quorum.
 pub fn rule(rule: &Rule) -> v1::Rule {
     v1::Rule {
         id: rule.id.0,
@@ -44,7 +44,7 @@ pub fn rule(rule: &Rule) -> v1::Rule {
     }
 }
 
-/// A line of history, encoded.
+/// Encodes a history entry.
 pub fn history(entry: &HistoryEntry) -> v1::HistoryEntry {
     v1::HistoryEntry {
         index: entry.index,
@@ -58,7 +58,7 @@ pub fn history(entry: &HistoryEntry) -> v1::HistoryEntry {
     }
 }
 
-/// Where a member listens, encoded.
+/// Encodes a member's addresses.
 pub fn addresses(addresses: &Addresses) -> v1::Addresses {
     v1::Addresses {
         peer: addresses.peer.clone(),
@@ -68,7 +68,7 @@ pub fn addresses(addresses: &Addresses) -> v1::Addresses {
     }
 }
 
-/// Tags, encoded.
+/// Encodes a member's tags.
 pub fn tags(tags: &Tags) -> v1::Tags {
     v1::Tags {
         nofailover: tags.nofailover,
@@ -81,40 +81,40 @@ pub fn tags(tags: &Tags) -> v1::Tags {
     }
 }
 
-/// How commits are confirmed, encoded.
-pub fn confirming(found: &Confirming, mode: Mode) -> v1::Confirming {
-    let [standbys, with_primary] = found.survivable.sentences(mode);
+/// Encodes the state of synchronous replication.
+pub fn confirming(status: &Confirming, mode: Mode) -> v1::Confirming {
+    let [standbys, with_primary] = status.survivable.sentences(mode);
     v1::Confirming {
-        wanted_k: found.wanted_k,
-        in_force: found.in_force.as_ref().map(rule),
-        is_settling: found.is_settling,
-        is_proven: found.is_proven,
-        proposed: found.proposed.map(|id| id.0),
-        members: found.names().map(ToString::to_string).collect(),
-        writes_wait: found.writes_wait,
-        survivable_standbys: found.survivable.standbys,
-        survivable_with_primary: found.survivable.with_primary,
+        wanted_k: status.wanted_k,
+        in_force: status.in_force.as_ref().map(rule),
+        is_settling: status.is_settling,
+        is_proven: status.is_proven,
+        proposed: status.proposed.map(|id| id.0),
+        members: status.names().map(ToString::to_string).collect(),
+        writes_wait: status.writes_wait,
+        survivable_standbys: status.survivable.standbys,
+        survivable_with_primary: status.survivable.with_primary,
         survivable_standbys_text: standbys,
         survivable_with_primary_text: with_primary,
     }
 }
 
-/// Why nobody is promoted, encoded.
-pub fn blocked(found: &Blocked) -> v1::Blocked {
-    let missing = found.missing.iter();
+/// Encodes why a failover is blocked.
+pub fn blocked(status: &Blocked) -> v1::Blocked {
+    let missing = status.missing.iter();
     let missing = missing.map(|(member, silent)| v1::blocked::Missing {
         member: member.to_string(),
         silent_ms: silent.map(millis),
     });
     v1::Blocked {
         missing: missing.collect(),
-        at_risk: found.at_risk.clone(),
-        to: name_or_empty(found.to.as_ref()),
-        command: found.command().unwrap_or_default(),
+        at_risk: status.at_risk.clone(),
+        to: name_or_empty(status.to.as_ref()),
+        command: status.command().unwrap_or_default(),
     }
 }
 
-/// Long work, encoded.
+/// Encodes the progress of a long-running operation.
 pub fn busy(busy: &Busy) -> v1::Busy {
     v1::Busy {
         with: busy.with.clone(),
@@ -124,7 +124,7 @@ pub fn busy(busy: &Busy) -> v1::Busy {
     }
 }
 
-/// The probes there are, each under its name.
+/// The available health probes, with their names.
 pub fn named_probes(health: &Health) -> Vec<(&'static str, Probe)> {
     [
         ("data", health.data_volume),
@@ -132,16 +132,16 @@ pub fn named_probes(health: &Health) -> Vec<(&'static str, Probe)> {
         ("commit", health.commit),
     ]
     .into_iter()
-    .filter_map(|(what, probe)| probe.map(|probe| (what, probe)))
+    .filter_map(|(name, probe)| probe.map(|probe| (name, probe)))
     .collect()
 }
 
-/// Probes, encoded.
+/// Encodes the health probes.
 pub fn probes(health: &Health) -> Vec<v1::Probe> {
     named_probes(health)
         .into_iter()
-        .map(|(what, probe)| v1::Probe {
-            what: what.to_owned(),
+        .map(|(name, probe)| v1::Probe {
+            what: name.to_owned(),
             last_ok_age_ms: probe.last_ok_age_ms,
             took_ms: probe.took_ms,
             is_stuck: probe.is_stuck,
@@ -150,7 +150,7 @@ pub fn probes(health: &Health) -> Vec<v1::Probe> {
         .collect()
 }
 
-/// A readiness check, encoded.
+/// Encodes a readiness check.
 pub fn check(check: Check) -> v1::Check {
     let (result, problem) = match check.outcome {
         Outcome::Passed => (v1::CheckResult::Passed, None),

@@ -1,4 +1,4 @@
-//! What daemons say to each other: reports, commands, merged views and renewals.
+//! Encodes and decodes peer messages: reports, commands, merged views and renewals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::exchange::{AgedVerdict, MergedView, NotLeader, RenewAnswer, RenewRequ
 
 use super::{Error, bad, member_name, millis, name_or_empty, optional_name};
 
-/// The encoding of reports this build writes.
+/// Version of the report encoding that this build writes.
 pub const REPORT_VERSION: u32 = 1;
 
-/// A report, encoded.
+/// Encodes a report.
 pub fn encode_report(report: &MemberReport) -> v1::EncodedReport {
     let body = serde_json::to_vec(report).expect("a report has only string keys");
     v1::EncodedReport {
@@ -25,10 +25,10 @@ pub fn encode_report(report: &MemberReport) -> v1::EncodedReport {
     }
 }
 
-/// A report, decoded.
+/// Decodes a report.
 ///
 /// # Errors
-/// Missing, of another version, or broken.
+/// The report is missing, malformed or of another version.
 pub fn decode_report(report: Option<&v1::EncodedReport>) -> Result<MemberReport, Error> {
     let report = report.ok_or(Error::Missing("report"))?;
     if report.version != REPORT_VERSION {
@@ -42,16 +42,16 @@ pub fn decode_report(report: Option<&v1::EncodedReport>) -> Result<MemberReport,
     serde_json::from_slice(&report.body).map_err(|error| bad("report", error))
 }
 
-/// A command, encoded, with its version.
+/// Encodes a command and returns it with its version.
 pub fn encode_command(command: &Command) -> (u32, Vec<u8>) {
     let body = serde_json::to_vec(command).expect("a command has only string keys");
     (u32::from(COMMAND_VERSION), body)
 }
 
-/// A command, decoded.
+/// Decodes a command.
 ///
 /// # Errors
-/// Of another version, or broken.
+/// The command is malformed or of another version.
 pub fn decode_command(version: u32, body: &[u8]) -> Result<Command, Error> {
     let known = u32::from(COMMAND_VERSION);
     if version != known {
@@ -64,7 +64,7 @@ pub fn decode_command(version: u32, body: &[u8]) -> Result<Command, Error> {
     serde_json::from_slice(body).map_err(|error| bad("command", error))
 }
 
-/// The merged view, encoded.
+/// Encodes the merged view.
 pub fn encode_view(view: &MergedView) -> v1::MergedView {
     v1::MergedView {
         leader: view.leader.to_string(),
@@ -85,10 +85,10 @@ pub fn encode_view(view: &MergedView) -> v1::MergedView {
     }
 }
 
-/// The merged view, decoded. Reports of a version this build does not know are left out.
+/// Decodes the merged view, skipping reports of an unknown version.
 ///
 /// # Errors
-/// A name that cannot be, or a broken report.
+/// A member name is invalid or a report is malformed.
 pub fn decode_view(view: v1::MergedView) -> Result<MergedView, Error> {
     let mut reports = BTreeMap::new();
     for seen in &view.reports {
@@ -122,7 +122,7 @@ pub fn decode_view(view: v1::MergedView) -> Result<MergedView, Error> {
     })
 }
 
-/// A verdict line, encoded.
+/// Encodes a verdict.
 pub fn verdict_line(line: &AgedVerdict) -> v1::VerdictLine {
     v1::VerdictLine {
         rule: line.rule.clone(),
@@ -132,23 +132,23 @@ pub fn verdict_line(line: &AgedVerdict) -> v1::VerdictLine {
     }
 }
 
-/// "Not me", encoded.
-pub fn encode_not_leader(not: &NotLeader) -> v1::NotLeader {
+/// Encodes a "not the leader" answer.
+pub fn encode_not_leader(not_leader: &NotLeader) -> v1::NotLeader {
     v1::NotLeader {
-        leader: name_or_empty(not.leader.as_ref()),
-        why: not.why.clone(),
+        leader: name_or_empty(not_leader.leader.as_ref()),
+        why: not_leader.why.clone(),
     }
 }
 
-/// "Not me", decoded; an unreadable name is no name.
-pub fn decode_not_leader(not: v1::NotLeader) -> NotLeader {
+/// Decodes a "not the leader" answer; an invalid leader name becomes `None`.
+pub fn decode_not_leader(not_leader: v1::NotLeader) -> NotLeader {
     NotLeader {
-        leader: not.leader.parse().ok(),
-        why: not.why,
+        leader: not_leader.leader.parse().ok(),
+        why: not_leader.why,
     }
 }
 
-/// A renewal, decoded; the caller's name comes from the header.
+/// Decodes a renewal request; `member` comes from the request header.
 pub fn decode_renewal(member: MemberName, request: &v1::RenewRequest) -> RenewRequest {
     RenewRequest {
         member,
@@ -158,7 +158,7 @@ pub fn decode_renewal(member: MemberName, request: &v1::RenewRequest) -> RenewRe
     }
 }
 
-/// The answer to a renewal, encoded.
+/// Encodes the answer to a renewal.
 pub fn encode_renewal(attempt: String, answer: &RenewAnswer) -> v1::RenewReply {
     match answer {
         RenewAnswer::Confirmed { lease, newest_rule } => v1::RenewReply {
@@ -182,15 +182,15 @@ pub fn encode_renewal(attempt: String, answer: &RenewAnswer) -> v1::RenewReply {
     }
 }
 
-/// The answer to the renewal `attempt`, decoded.
+/// Decodes the answer to renewal `attempt`.
 ///
 /// # Errors
-/// It answers another attempt.
+/// The answer belongs to another attempt.
 pub fn decode_renewal_answer(attempt: &str, reply: v1::RenewReply) -> Result<RenewAnswer, Error> {
     if reply.attempt != attempt {
         return Err(bad(
             "attempt",
-            format!("asked as {attempt}, answered as {}", reply.attempt),
+            format!("expected {attempt}, got {}", reply.attempt),
         ));
     }
     if reply.confirmed {

@@ -1,7 +1,7 @@
-//! proto ↔ model, both ways; the only translation. Nothing here decides or waits.
+//! Conversions between the protobuf messages and the model.
 //!
-//! The surprise: reports and commands travel as versioned JSON of the model's own types, because
-//! they are the types that grow with every release and unknown fields of a report must not hurt.
+//! Reports and commands travel as versioned JSON of the model's own types, because they gain fields
+//! in every release and a report's unknown fields must be ignored.
 
 mod backups;
 mod cluster;
@@ -29,10 +29,10 @@ pub use settings::{
     settings_rows, slot,
 };
 
-/// What arrived is not what was meant to be sent.
+/// A received message is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A name, number or enum that cannot be.
+    /// A name, number or enum value is invalid.
     #[error("{what}: {why}")]
     Bad {
         /// The field.
@@ -40,17 +40,17 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// A field without which the message means nothing.
+    /// A required field is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// Written by a release this one does not understand.
-    #[error("{what} has version {given}; this clusterd understands {known}: upgrade it first")]
+    /// The message was written by an incompatible release.
+    #[error("{what} has version {given}, but this clusterd supports version {known}: upgrade it first")]
     Version {
-        /// Of what.
+        /// The kind of message.
         what: &'static str,
-        /// As it arrived.
+        /// The version received.
         given: u32,
-        /// As this build writes it.
+        /// The version that this build supports.
         known: u32,
     },
 }
@@ -62,18 +62,18 @@ fn bad(what: &'static str, why: impl ToString) -> Error {
     }
 }
 
-/// A member name as it arrived.
+/// Parses a member name from field `what`.
 ///
 /// # Errors
-/// It is no member name.
+/// The name is invalid.
 pub fn member_name(what: &'static str, text: &str) -> Result<MemberName, Error> {
     text.parse().map_err(|error| bad(what, error))
 }
 
-/// A member name that may be left empty.
+/// Parses a member name that may be empty.
 ///
 /// # Errors
-/// It is neither empty nor a member name.
+/// The name is neither empty nor valid.
 pub fn optional_name(what: &'static str, text: &str) -> Result<Option<MemberName>, Error> {
     if text.is_empty() {
         Ok(None)
@@ -86,7 +86,7 @@ fn name_or_empty(name: Option<&MemberName>) -> String {
     name.map(ToString::to_string).unwrap_or_default()
 }
 
-/// Whole milliseconds; 584 million years fit.
+/// Converts to whole milliseconds, saturating at `u64::MAX`.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

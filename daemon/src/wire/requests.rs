@@ -1,4 +1,4 @@
-//! What an operator asked for: now, at a time, or to be left out for a while.
+//! Encodes and decodes operator requests, schedules and maintenance windows.
 
 use cluster_core::model::request::Step;
 use cluster_core::model::schedule::{Role, Work, version_text};
@@ -9,7 +9,7 @@ use cluster_proto::v1;
 
 use super::{Error, member_name, name_or_empty, optional_name};
 
-/// What is asked, encoded.
+/// Encodes the kind of a request.
 pub fn encode_kind(kind: &RequestKind) -> v1::RequestKind {
     use v1::request_kind::Kind;
     let on = |member: &MemberName| v1::OnMember {
@@ -38,10 +38,10 @@ pub fn encode_kind(kind: &RequestKind) -> v1::RequestKind {
     v1::RequestKind { kind: Some(kind) }
 }
 
-/// What is asked, decoded.
+/// Decodes the kind of a request.
 ///
 /// # Errors
-/// Nothing is asked, or a name cannot be.
+/// The kind is missing or a member name is invalid.
 pub fn decode_kind(kind: Option<v1::RequestKind>) -> Result<RequestKind, Error> {
     use v1::request_kind::Kind;
     let member = |on: v1::OnMember| member_name("member", &on.member);
@@ -63,17 +63,17 @@ pub fn decode_kind(kind: Option<v1::RequestKind>) -> Result<RequestKind, Error> 
             Kind::Reload(on) => RequestKind::Reload {
                 member: member(on)?,
             },
-            Kind::Reinit(asked) => RequestKind::Reinit {
-                member: member_name("member", &asked.member)?,
-                from_backup: asked.from_backup,
-                from_primary: asked.from_primary,
-                force: asked.force,
+            Kind::Reinit(reinit) => RequestKind::Reinit {
+                member: member_name("member", &reinit.member)?,
+                from_backup: reinit.from_backup,
+                from_primary: reinit.from_primary,
+                force: reinit.force,
             },
         },
     )
 }
 
-/// How far a request is: the step, and the text once it ended.
+/// Encodes a request's current step, with its result message once it has ended.
 pub fn step(step: &Step) -> (v1::RequestStep, String) {
     match step {
         Step::Accepted => (v1::RequestStep::Accepted, String::new()),
@@ -86,7 +86,7 @@ pub fn step(step: &Step) -> (v1::RequestStep, String) {
     }
 }
 
-/// A request, encoded.
+/// Encodes a request.
 pub fn request(request: &Request) -> v1::Request {
     let (at, text) = step(&request.step);
     v1::Request {
@@ -100,7 +100,7 @@ pub fn request(request: &Request) -> v1::Request {
     }
 }
 
-/// What is to be done at a time, encoded.
+/// Encodes a scheduled operation.
 pub fn work(work: &Work) -> v1::schedule::Work {
     match work {
         Work::Switchover { from, to } => v1::schedule::Work::Switchover(v1::ScheduledSwitchover {
@@ -121,7 +121,7 @@ pub fn work(work: &Work) -> v1::schedule::Work {
     }
 }
 
-/// A schedule, encoded.
+/// Encodes a schedule.
 pub fn schedule(schedule: &Schedule) -> v1::Schedule {
     v1::Schedule {
         id: schedule.id.to_string(),
@@ -134,12 +134,12 @@ pub fn schedule(schedule: &Schedule) -> v1::Schedule {
     }
 }
 
-/// A member's maintenance, encoded.
-pub fn maintenance(member: &MemberName, it: &Maintenance) -> v1::Maintenance {
+/// Encodes a member's maintenance window.
+pub fn maintenance(member: &MemberName, window: &Maintenance) -> v1::Maintenance {
     v1::Maintenance {
         member: member.to_string(),
-        since_unix_ms: it.since_unix_ms,
-        until_unix_ms: it.until_unix_ms,
-        by: it.by.clone(),
+        since_unix_ms: window.since_unix_ms,
+        until_unix_ms: window.until_unix_ms,
+        by: window.by.clone(),
     }
 }

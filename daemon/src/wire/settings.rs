@@ -1,4 +1,4 @@
-//! Settings, both ways; their rows and their earlier states.
+//! Encodes and decodes the cluster settings and their revisions.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,9 +13,9 @@ use cluster_proto::v1;
 
 use super::{Error, bad, member_name};
 
-/// Settings, encoded.
+/// Encodes the settings.
 pub fn encode_settings(settings: &Settings) -> v1::Settings {
-    // Every field by name: a new one is an error here, not a field that never arrives.
+    // Destructure every field, so that a new one causes a compile error instead of being dropped.
     let Settings {
         preset,
         mode,
@@ -81,7 +81,7 @@ pub fn encode_settings(settings: &Settings) -> v1::Settings {
         recovery: recovery
             .changed()
             .iter()
-            .map(|one| (one.key().to_owned(), one.to_string()))
+            .map(|setting| (setting.key().to_owned(), setting.to_string()))
             .collect(),
         parameters: parameters.into_iter().collect(),
         primary_parameters: primary_parameters.into_iter().collect(),
@@ -96,27 +96,27 @@ pub fn encode_settings(settings: &Settings) -> v1::Settings {
     }
 }
 
-/// The encoding of settings that members are asked about, and its version.
+/// Version of the encoding used to send settings for validation.
 const TRIED_VERSION: u32 = 1;
 
-/// Settings that members are asked about, encoded; with the version.
+/// Encodes settings for validation by another member, and returns them with the version.
 pub fn encode_tried(settings: &Settings) -> (u32, Vec<u8>) {
     let json = serde_json::to_vec(settings).expect("settings are plain data");
     (TRIED_VERSION, json)
 }
 
-/// The same, decoded.
+/// Decodes settings sent for validation.
 ///
 /// # Errors
-/// Another version, or keys that this one does not know.
+/// The version or a key is unknown.
 pub fn decode_tried(version: u32, settings: &[u8]) -> Result<Settings, Error> {
     if version != TRIED_VERSION {
-        return Err(bad("version", format!("{version} is not known here")));
+        return Err(bad("version", format!("unsupported version {version}")));
     }
     serde_json::from_slice(settings).map_err(|error| bad("settings", error.to_string()))
 }
 
-/// What takes effect with the next start, encoded.
+/// Encodes a parameter change that is pending a restart.
 pub fn pending(pending: &PendingRestart) -> v1::PendingRestart {
     v1::PendingRestart {
         name: pending.name.clone(),
@@ -126,7 +126,7 @@ pub fn pending(pending: &PendingRestart) -> v1::PendingRestart {
     }
 }
 
-/// A replication slot, encoded.
+/// Encodes a replication slot.
 pub fn slot(slot: &SlotReport) -> v1::ReplicationSlot {
     v1::ReplicationSlot {
         name: slot.name.clone(),
@@ -137,14 +137,14 @@ pub fn slot(slot: &SlotReport) -> v1::ReplicationSlot {
     }
 }
 
-/// The rows of settings.
+/// Encodes the settings as key-value rows.
 pub fn settings_rows(settings: &Settings) -> Vec<v1::SettingsRow> {
     let rows = settings.rows().into_iter();
     rows.map(|(key, value)| v1::SettingsRow { key, value })
         .collect()
 }
 
-/// An earlier state of the settings.
+/// Encodes a revision of the settings.
 pub fn settings_revision(revision: &SettingsRevision) -> v1::SettingsRevision {
     v1::SettingsRevision {
         revision: revision.revision,
@@ -155,17 +155,17 @@ pub fn settings_revision(revision: &SettingsRevision) -> v1::SettingsRevision {
     }
 }
 
-/// Settings, decoded.
+/// Decodes the settings.
 ///
 /// # Errors
-/// A name or word that cannot be.
+/// A name or value is invalid.
 pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
     let mut zones = BTreeMap::new();
     for (name, zone) in settings.zones {
         zones.insert(member_name("zones", &name)?, zone);
     }
     let mut members = BTreeMap::new();
-    for (name, own) in settings.members {
+    for (name, overrides) in settings.members {
         let v1::MemberSettings {
             nofailover,
             failover_priority,
@@ -175,8 +175,8 @@ pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
             sync_priority,
             tags,
             parameters,
-        } = own;
-        let own = MemberSettings {
+        } = overrides;
+        let overrides = MemberSettings {
             nofailover,
             failover_priority,
             noloadbalance,
@@ -186,23 +186,23 @@ pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
             tags: tags.into_iter().collect(),
             parameters: parameters.into_iter().collect(),
         };
-        members.insert(member_name("members", &name)?, own);
+        members.insert(member_name("members", &name)?, overrides);
     }
     let mut recovery = RecoverySettings::default();
     for (key, value) in &settings.recovery {
-        let one = RecoverySetting::read(key, value)
-            .unwrap_or_else(|| Err(format!("there is no setting {key}")));
-        recovery.set(&one.map_err(|why| bad("recovery", why))?);
+        let setting = RecoverySetting::read(key, value)
+            .unwrap_or_else(|| Err(format!("unknown setting {key}")));
+        recovery.set(&setting.map_err(|error| bad("recovery", error))?);
     }
     Ok(Settings {
         preset: settings
             .preset
             .parse()
-            .map_err(|why: String| bad("preset", why))?,
+            .map_err(|error: String| bad("preset", error))?,
         mode: settings
             .mode
             .parse()
-            .map_err(|why: String| bad("mode", why))?,
+            .map_err(|error: String| bad("mode", error))?,
         k: settings.k,
         k_min: settings.k_min,
         zones,
@@ -215,13 +215,13 @@ pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
             .standby_cluster
             .map(RemotePrimary::try_from)
             .transpose()
-            .map_err(|why| bad("standby_cluster", why))?,
-        // Empty: from a version that has none.
+            .map_err(|error| bad("standby_cluster", error))?,
+        // Older versions do not send this field.
         backup_schedule: match settings.backup_schedule.as_str() {
             "" => Recurrence::Off,
             text => text
                 .parse()
-                .map_err(|why: String| bad("backup_schedule", why))?,
+                .map_err(|error: String| bad("backup_schedule", error))?,
         },
         recovery,
         parameters: settings.parameters.into_iter().collect(),
@@ -237,9 +237,9 @@ pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
 fn decode_access(rows: &HashMap<String, String>) -> Result<BTreeMap<AccessList, Lines>, Error> {
     let mut access = BTreeMap::new();
     for (key, line) in rows {
-        let one = AccessChange::read(key, line)
-            .unwrap_or_else(|| Err(format!("there is no setting {key}")));
-        one.map_err(|why| bad("access", why))?.put(&mut access);
+        let setting = AccessChange::read(key, line)
+            .unwrap_or_else(|| Err(format!("unknown setting {key}")));
+        setting.map_err(|error| bad("access", error))?.put(&mut access);
     }
     Ok(access)
 }
@@ -248,7 +248,7 @@ fn decode_slots(
     written: &HashMap<String, String>,
 ) -> Result<BTreeMap<String, PermanentSlot>, Error> {
     let read = |(name, slot): (&String, &String)| {
-        let slot = slot.parse().map_err(|why: String| bad("slots", why))?;
+        let slot = slot.parse().map_err(|error: String| bad("slots", error))?;
         Ok((name.clone(), slot))
     };
     written.iter().map(read).collect()

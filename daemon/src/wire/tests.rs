@@ -1,4 +1,4 @@
-//! Round trips: what is decoded is what was encoded.
+//! Round-trip tests for the wire encodings.
 
 use std::collections::BTreeMap;
 
@@ -255,7 +255,7 @@ fn settings_are_read_back_as_they_were_written() {
         seal_patience_ms: 6,
         probe_limit_ms: 7,
         keep_standby_sessions: true,
-        standby_cluster: Some("db1,db2:5433 slot=site_b".parse().expect("a place")),
+        standby_cluster: Some("db1,db2:5433 slot=site_b".parse().expect("a remote primary")),
         backup_schedule: "daily 02:00".parse().expect("a schedule"),
         recovery: RecoverySettings {
             verify_schedule: "0 3 * * sun".parse().expect("a schedule"),
@@ -277,17 +277,17 @@ fn settings_are_read_back_as_they_were_written() {
         member_slots_ttl_ms: 60_000,
         accept_other_collations: true,
     };
-    let (version, tried) = encode_tried(&before);
-    assert_eq!(decode_tried(version, &tried).expect("decoded"), before);
-    assert!(decode_tried(version + 1, &tried).is_err());
+    let (version, json) = encode_tried(&before);
+    assert_eq!(decode_tried(version, &json).expect("decoded"), before);
+    assert!(decode_tried(version + 1, &json).is_err());
     assert!(decode_tried(version, br#"{"mood": "good"}"#).is_err());
     let encoded = encode_settings(&before);
     assert_eq!(decode_settings(encoded.clone()).expect("decoded"), before);
-    let strange = v1::Settings {
+    let invalid = v1::Settings {
         mode: "quorum".to_owned(),
         ..encoded
     };
-    assert!(decode_settings(strange).is_err());
+    assert!(decode_settings(invalid).is_err());
 }
 
 #[test]
