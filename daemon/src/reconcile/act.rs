@@ -1,7 +1,7 @@
-//! One action at a time: carries out what `decide_member` said, and tells the loop how it ended.
+//! Executes the action chosen by `decide_member`, one at a time, and returns its outcome.
 //!
-//! Holds no rule. Each action can be dropped at any await (a fence pre-empts it): what must survive
-//! that is made durable before the step it protects.
+//! This module makes no decisions. A fence can cancel an action at any await point, so anything
+//! that must survive is made durable before the step that it protects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,45 +32,45 @@ use super::durable::{self, DurableRecord};
 use super::parameters;
 use super::rejoining::no_room;
 
-/// Waiting for the receiver to go.
+/// Timeout for the WAL receiver to exit.
 pub(super) const DETACH_LIMIT: Duration = Duration::from_secs(10);
-/// A clean stop, then immediate, then kill.
+/// Time allowed for a clean shutdown, which escalates to an immediate one and then to a kill.
 pub(super) const STOP_BUDGET: Duration = Duration::from_secs(60);
-/// One attempt to tell the leader.
+/// Timeout for one proposal to the leader.
 const TELL_LIMIT: Duration = Duration::from_secs(2);
-/// How often a wait looks again.
+/// Polling interval while an action waits.
 pub(super) const STEP: Duration = Duration::from_millis(5);
 
-/// Why an action did not come to its end.
+/// Why an action failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// PostgreSQL or one of its tools.
-    #[error("could not {doing}")]
+    /// PostgreSQL or one of its tools failed.
+    #[error("could not {operation}")]
     Postgres {
-        /// What was tried.
-        doing: &'static str,
-        /// How it failed.
+        /// The operation that failed.
+        operation: &'static str,
+        /// The cause.
         #[source]
         source: postgres::Error,
     },
-    /// The durable record.
-    #[error("could not keep a promise")]
+    /// The durable member record could not be written.
+    #[error("could not update the durable member record")]
     Durable(#[from] durable::Error),
-    /// The leader.
-    #[error("could not tell the leader")]
+    /// A proposal to the leader failed.
+    #[error("could not notify the Raft leader")]
     Propose(#[from] ProposeError),
-    /// The guard.
-    #[error("the guard did not do it: {0}")]
+    /// A request to the guard failed.
+    #[error("guard request failed: {0}")]
     Guard(String),
-    /// Something needed is not known.
+    /// Any other failure, such as a precondition that no longer holds.
     #[error("{0}")]
     Unknown(String),
-    /// Not in time.
+    /// An operation timed out.
     #[error("{what} took longer than {limit:?}")]
     TimedOut {
-        /// What.
+        /// The operation.
         what: &'static str,
-        /// How long it may take.
+        /// Its timeout.
         limit: Duration,
     },
 }
@@ -83,54 +83,54 @@ impl Error {
     }
 }
 
-pub(super) fn doing(what: &'static str) -> impl FnOnce(postgres::Error) -> Error {
+pub(super) fn doing(operation: &'static str) -> impl FnOnce(postgres::Error) -> Error {
     move |source| Error::Postgres {
-        doing: what,
+        operation,
         source,
     }
 }
 
-/// What the loop must remember of an action that ended well.
+/// The outcome of a successful action, for the member loop to record.
 #[derive(Debug)]
 pub enum Done {
-    /// Nothing.
+    /// Nothing to record.
     Plain,
-    /// The end of WAL of the stopped server.
+    /// The end of WAL was read from the files.
     Sealed(SealReport),
-    /// Stopped because it had diverged.
+    /// The server was stopped because its WAL has diverged.
     NeedsRewind,
-    /// It follows the primary's line again, as a new incarnation.
+    /// The data directory was rewound or replaced and is a new incarnation.
     Rejoined {
-        /// The request that asked for it, if any.
+        /// The operator request that this completes, if any.
         request: Option<RequestId>,
     },
-    /// Only a clone cures it.
+    /// The data directory cannot be rewound and needs a clone.
     RewindImpossible,
-    /// A clone does not fit.
+    /// There is not enough disk space for a clone.
     NoRoom(NoRoom),
-    /// Roles and slots are there.
+    /// The roles and replication slots exist.
     Prepared(Epoch),
-    /// The operator's program did not want the promotion.
+    /// The `pre_promote` callback refused the promotion.
     Refused(Epoch),
-    /// Writers are gone and the target has everything.
+    /// Client sessions have ended and the switchover target has flushed all WAL.
     Drained(RequestId, Lsn),
-    /// Clients are back.
+    /// Clients are admitted again.
     Undrained,
     /// The primary of this epoch was shut down for a planned restart.
     StoppedForRestart(Epoch),
-    /// The same, and lower values are to be recorded.
+    /// The primary was shut down to record lowered parameters.
     StoppedToLower(Epoch),
-    /// Lower values are recorded; the WAL ends here now.
+    /// The lowered parameters are recorded; this is the new end of WAL.
     Lowered(Lsn),
-    /// A request was carried out.
+    /// An operator request was completed.
     RequestDone(RequestId),
 }
 
-/// Makes a copy of the database from the repository, beside whatever server runs.
+/// Restores a copy of the database from a backup repository, next to the running server.
 #[async_trait]
 pub trait Repository: Send + Sync {
-    /// Returns the last timeline in its WAL, when it lies in `into` and ends where the archive does. One that was cut
-    /// off is gone on with when `purpose` is the same.
+    /// Restores into `into` up to the end of the archive and returns the copy's last timeline. An
+    /// interrupted copy is resumed if `purpose` is the same.
     async fn copy(
         &self,
         state: &ClusterState,
@@ -139,59 +139,59 @@ pub trait Repository: Send + Sync {
     ) -> Result<TimelineId, String>;
 }
 
-/// Everything an action needs; cheap to clone.
+/// Executes actions against this member's PostgreSQL. Cheap to clone.
 #[derive(Clone)]
 pub struct Actor {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// The server.
+    /// The local PostgreSQL.
     pub postgres: Postgres,
-    /// Its guard.
+    /// The guard that supervises it.
     pub guard: Arc<GuardSupervisor>,
-    /// The durable record.
+    /// The durable member record.
     pub durable: DurableRecord,
-    /// The lease.
+    /// The primary lease.
     pub lease: LeaseKeeper,
-    /// The way to the leader.
+    /// Proposes commands to the leader.
     pub proposer: Arc<dyn Propose>,
-    /// The merged reports, to see how far a source is.
+    /// All members' reports, used to follow a source's progress.
     pub merged: watch::Receiver<Arc<std::collections::BTreeMap<MemberName, Seen>>>,
-    /// The applied truth, to see that an epoch is over.
+    /// The applied cluster state, used to notice that an epoch has ended.
     pub applied: watch::Receiver<Arc<AppliedState>>,
-    /// The operator's programs.
+    /// The configured callbacks.
     pub callbacks: Callbacks,
-    /// PgBouncers that wait while the primary moves.
+    /// The PgBouncer instances to pause during a switchover.
     pub poolers: Poolers,
-    /// Where standbys can be made of, if there is one.
+    /// The repository from which standbys can be built, if any.
     pub repository: Option<Arc<dyn Repository>>,
-    /// The same of the cluster that this one follows.
+    /// The repository of the upstream cluster, for a standby cluster.
     pub followed: Option<Arc<dyn Repository>>,
-    /// A new copy is made of a repository first, and of a server only when that fails.
+    /// Whether to clone from the repository first, and from a server only if that fails.
     pub prefers_repository: bool,
-    /// How this process begins anew when the member's files have changed.
+    /// Re-executes the daemon when its configuration files change.
     pub anew: Anew,
 }
 
-/// What was true when the action was decided.
+/// The state at the time the action was chosen.
 #[derive(Clone)]
 pub struct Context {
-    /// The applied truth.
+    /// The applied cluster state.
     pub state: Arc<ClusterState>,
-    /// Times in force.
+    /// Lease timing in effect.
     pub times: LeaseTimes,
-    /// The newest flush position seen while PostgreSQL was primary here, and its timeline.
+    /// The timeline and last flush position observed while this member was the primary.
     pub last_flush: Option<(TimelineId, Lsn)>,
     /// Cloning from other members has failed repeatedly.
     pub clone_is_exhausted: bool,
-    /// Told about the bytes of long work.
+    /// Receives the byte progress of a long-running action.
     pub progress: watch::Sender<Progress>,
 }
 
 impl Actor {
-    /// Carries out one action.
+    /// Executes one action.
     ///
     /// # Errors
-    /// [`Error`]; the loop looks again and decides anew.
+    /// See [`Error`]; the loop then observes and decides again.
     pub async fn perform(&self, action: Action, context: Context) -> Result<Done, Error> {
         match action {
             Action::Idle => Ok(Done::Plain),
@@ -199,7 +199,7 @@ impl Actor {
             Action::Adopt => self.adopt().await,
             Action::Promise { epoch } => {
                 self.durable
-                    .change(move |kept| kept.min_epoch = kept.min_epoch.max(epoch))
+                    .change(move |record| record.min_epoch = record.min_epoch.max(epoch))
                     .await?;
                 Ok(Done::Plain)
             }
@@ -227,8 +227,8 @@ impl Actor {
             Action::Attach { to, epoch, from } => self.attach(&to, epoch, from, &context).await,
             Action::StopDiverged if mutants::is_on(Mutant::FollowsBeforeProof) => {
                 match context.state.followable() {
-                    Some(reign) => {
-                        self.attach(&reign.holder, reign.epoch, WalFrom::Primary, &context)
+                    Some(epoch_state) => {
+                        self.attach(&epoch_state.holder, epoch_state.epoch, WalFrom::Primary, &context)
                             .await
                     }
                     None => Ok(Done::Plain),
@@ -271,7 +271,7 @@ impl Actor {
                 self.postgres
                     .open_gate()
                     .await
-                    .map_err(doing("let clients in"))?;
+                    .map_err(doing("admit clients"))?;
                 Ok(Done::Undrained)
             }
             Action::StopForRestart { epoch } => self
@@ -285,8 +285,8 @@ impl Actor {
                 timeline, start, ..
             } => self.lower_parameters(timeline, start, &context).await,
             Action::MarkUsed { epoch } => self.mark_used(epoch).await.map(|()| Done::Plain),
-            Action::Fence { why } => self.fence(&why, &context.state).await,
-            Action::Quarantine { why } => self.quarantine(&why, &context.state).await,
+            Action::Fence { why: reason } => self.fence(&reason, &context.state).await,
+            Action::Quarantine { why: reason } => self.quarantine(&reason, &context.state).await,
             Action::KillForeign => {
                 self.guard
                     .kill_foreign()
@@ -320,18 +320,20 @@ impl Actor {
         }
     }
 
-    /// Configuration of a sealed standby: no upstream, the fence, the gate closed.
+    /// Configuration of a sealed standby: no upstream, the fence as `synchronous_standby_names`,
+    /// and clients rejected.
     pub(super) fn inputs(&self, state: &ClusterState) -> ConfigInputs {
         parameters::start_inputs(&self.me, state)
     }
 
-    /// What a restore left in the directory is told to the cluster before the data can become its: from
-    /// then on nobody archives where the old cluster did [K3]. Told twice, it changes nothing.
+    /// Adopts an existing data directory. If it came from a restore, its origin is recorded in the
+    /// cluster state first, so that no member archives to the old cluster's location. Recording it
+    /// twice has no effect.
     async fn adopt(&self) -> Result<Done, Error> {
         let note = self.postgres.restored_note();
-        if let Some(text) = note.map_err(doing("read where the data came from"))? {
+        if let Some(text) = note.map_err(doing("read the restore origin file"))? {
             let note: RestoredNote = serde_json::from_str(&text).map_err(|error| {
-                Error::Unknown(format!("where the data came from cannot be read: {error}"))
+                Error::Unknown(format!("could not parse the restore origin file: {error}"))
             })?;
             let command = Command::Restored {
                 member: self.me.clone(),
@@ -339,8 +341,8 @@ impl Actor {
                 settings: Box::new(note.settings),
             };
             self.proposer.propose(command).await?;
-            let forgotten = self.postgres.forget_restored_note();
-            forgotten.map_err(doing("remove the note of a restore"))?;
+            let removed = self.postgres.forget_restored_note();
+            removed.map_err(doing("remove the restore origin file"))?;
         }
         self.new_incarnation().await?;
         Ok(Done::Plain)
@@ -349,10 +351,10 @@ impl Actor {
     pub(super) async fn new_incarnation(&self) -> Result<Incarnation, Error> {
         let incarnation = Incarnation(rand::random());
         self.durable
-            .change(move |kept| {
-                kept.incarnation = Some(incarnation);
-                kept.marker = None;
-                kept.promoted = Epoch::NONE;
+            .change(move |record| {
+                record.incarnation = Some(incarnation);
+                record.marker = None;
+                record.promoted = Epoch::NONE;
             })
             .await?;
         Ok(incarnation)
@@ -360,21 +362,21 @@ impl Actor {
 
     async fn initdb(&self) -> Result<Done, Error> {
         self.durable
-            .change(|kept| kept.marker = Some(Marker::Initdb))
+            .change(|record| record.marker = Some(Marker::Initdb))
             .await?;
         self.postgres
             .initdb()
             .await
-            .map_err(doing("make the first data directory"))?;
+            .map_err(doing("initialize the data directory"))?;
         self.new_incarnation().await?;
         Ok(Done::Plain)
     }
 
     pub(super) async fn tell(&self, command: Command) -> Result<Done, Error> {
         match timeout(TELL_LIMIT, self.proposer.propose(command)).await {
-            Ok(told) => told.map(|()| Done::Plain).map_err(Error::from),
+            Ok(result) => result.map(|()| Done::Plain).map_err(Error::from),
             Err(_elapsed) => Err(Error::TimedOut {
-                what: "telling the leader",
+                what: "notifying the Raft leader",
                 limit: TELL_LIMIT,
             }),
         }
@@ -382,50 +384,52 @@ impl Actor {
 
     async fn mark_used(&self, epoch: Epoch) -> Result<(), Error> {
         self.durable
-            .change(move |kept| kept.used = kept.used.max(epoch))
+            .change(move |record| record.used = record.used.max(epoch))
             .await?;
         Ok(())
     }
 
-    /// Whatever this member holds is used up first, so that no restart can promote again.
-    async fn fence(&self, why: &str, state: &ClusterState) -> Result<Done, Error> {
-        let held = state.reign.as_ref().filter(|reign| reign.holder == self.me);
-        if let Some(reign) = held {
-            let epoch = reign.epoch;
-            // The kill must not wait for a disk that is the very reason for it.
+    /// Kills PostgreSQL. An epoch held by this member is marked as used first, so that a restart
+    /// cannot promote under it again.
+    async fn fence(&self, reason: &str, state: &ClusterState) -> Result<Done, Error> {
+        let held = state.reign.as_ref().filter(|epoch_state| epoch_state.holder == self.me);
+        if let Some(epoch_state) = held {
+            let epoch = epoch_state.epoch;
+            // The kill must not wait for the disk, which may be the reason for the fence.
             let marked = timeout(Duration::from_millis(200), self.mark_used(epoch)).await;
             if !matches!(marked, Ok(Ok(()))) {
-                tracing::warn!(%epoch, "could not mark the epoch as used before the kill");
+                tracing::warn!(%epoch, "could not mark the epoch as used before killing PostgreSQL");
             }
         }
-        let (_, killed) = tokio::join!(self.postgres.cancel_tools(), self.postgres.kill(why));
+        let (_, killed) = tokio::join!(self.postgres.cancel_tools(), self.postgres.kill(reason));
         killed.map_err(doing("kill PostgreSQL"))?;
         Ok(Done::Plain)
     }
 
-    /// What was seen is gone with the server, so it is kept first; a disk that does not take it must
-    /// not hold up the kill.
-    async fn quarantine(&self, why: &str, state: &ClusterState) -> Result<Done, Error> {
+    /// Kills PostgreSQL and marks its data as foreign. The marker is written first, because the
+    /// evidence disappears with the server, but a stalled disk must not delay the kill.
+    async fn quarantine(&self, reason: &str, state: &ClusterState) -> Result<Done, Error> {
         let mark = || {
             self.durable
-                .change(|kept| kept.marker = Some(Marker::Strayed))
+                .change(|record| record.marker = Some(Marker::Strayed))
         };
         let marked = timeout(Duration::from_millis(200), mark()).await;
-        self.fence(why, state).await?;
+        self.fence(reason, state).await?;
         if !matches!(marked, Ok(Ok(_))) {
             mark().await?;
         }
         tracing::warn!(
-            why,
-            "this data is not the cluster's; it will be replaced by a clone"
+            reason,
+            "the data directory does not belong to the cluster's history; it will be \
+             replaced by a clone"
         );
         Ok(Done::Plain)
     }
 
-    /// WAL of this epoch may lie here from now on.
+    /// Records durably that the data directory may contain WAL of `epoch`.
     pub(super) async fn may_hold(&self, epoch: Epoch) -> Result<(), Error> {
         self.durable
-            .change(move |kept| kept.line = kept.line.max(Some(epoch)))
+            .change(move |record| record.line = record.line.max(Some(epoch)))
             .await?;
         Ok(())
     }

@@ -1,30 +1,32 @@
-//! Whether this host sorts text as the primary's does: if not, it is no place for the next primary [L4].
+//! Compares this host's collations with the primary's. A host that sorts text differently must not
+//! be promoted.
 
 use cluster_core::model::collations::OfPrimary;
 
 use super::probes::Chores;
 
 impl Chores {
-    /// Asks the own server, and remembers what the primary told.
+    /// Queries the local collations and stores those reported by the primary.
     pub(super) async fn compare_collations(&self) {
         match self.postgres.collations().await {
             Ok(found) => self.findings.set_collations(found),
-            Err(error) => tracing::debug!(%error, "how text is sorted here is not known"),
+            Err(error) => tracing::debug!(%error, "could not query the collation versions"),
         }
         let before = match self.findings.collations_of_primary() {
             Some(known) => Some(known),
             None => self.postgres.collations_of_primary(),
         };
-        let told = self.told_by_primary().or_else(|| before.clone());
-        if let Some(told) = told.as_ref().filter(|_| told != before)
-            && let Err(error) = self.postgres.keep_collations_of_primary(told)
+        let latest = self.told_by_primary().or_else(|| before.clone());
+        if let Some(latest) = latest.as_ref().filter(|_| latest != before)
+            && let Err(error) = self.postgres.keep_collations_of_primary(latest)
         {
-            tracing::warn!(%error, "how the primary sorts text could not be kept");
+            tracing::warn!(%error, "could not store the primary's collation versions");
         }
-        self.findings.set_collations_of_primary(told);
+        self.findings.set_collations_of_primary(latest);
     }
 
-    /// None: there is no primary, or it has not said yet.
+    /// The collations reported by the primary; `None` if there is no primary or it has not reported
+    /// them yet.
     fn told_by_primary(&self) -> Option<OfPrimary> {
         let member = self.state.borrow().state.granted()?.holder.clone();
         let collations = match member == self.me {

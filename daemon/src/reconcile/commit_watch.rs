@@ -1,6 +1,8 @@
-//! A chore of the primary: who does not wait for the confirmation that the mode promises. Files, roles,
-//! functions and sessions that lower `synchronous_commit` [A9], and waits that were cancelled: their
-//! commits may be lost by a failover although the client went on [A6]. It changes nothing; it tells.
+//! On the primary, reports commits that bypass synchronous replication.
+//!
+//! These come from files, roles, functions and sessions that lower `synchronous_commit`, and from
+//! cancelled waits for a standby. A failover can lose such a commit although the client saw it
+//! succeed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,22 +18,21 @@ use crate::postgres::logging::LogMonitor;
 
 use super::probes::Chores;
 
-/// How often.
 const EVERY: Duration = Duration::from_secs(5);
-/// How long a session that was caught stands in the list: a look sees only what runs at that moment.
-/// Judgement: longer than a job that is started every few minutes.
+/// How long a detected session stays listed, since a check sees only the sessions running at that
+/// time. Longer than the period of a job that runs every few minutes.
 const REMEMBERED: Duration = Duration::from_secs(600);
-/// Most sessions remembered, by role and database.
+/// Maximum number of sessions remembered, by role and database.
 const MOST: usize = 20;
 /// How often the log is read and, if necessary, rotated.
 const LOG_EVERY: Duration = Duration::from_secs(2);
 
-/// What was found.
+/// Commits that bypass synchronous replication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommitFindings {
-    /// Looked for on a primary.
+    /// Whether the check has run, which it does only on a primary.
     pub is_known: bool,
-    /// `role app in shop: synchronous_commit=off`, one a line.
+    /// One entry per override, such as `role app in shop: synchronous_commit=off`.
     pub overrides: Vec<String>,
     /// Cancelled waits since this daemon started.
     pub cancelled: u64,
@@ -43,12 +44,12 @@ impl Chores {
     pub(super) async fn watch_commits(self) {
         let (sender, counted) = watch::channel(Some(0));
         tokio::spawn(self.clone().follow_log(sender));
-        let mut caught = Caught::default();
+        let mut recent = Caught::default();
         let mut tick = interval(EVERY);
         loop {
             tick.tick().await;
             if !matches!(*self.seen.borrow(), PostgresStatus::Primary(_)) {
-                caught = Caught::default();
+                recent = Caught::default();
                 self.findings.set_commits(CommitFindings {
                     is_known: false,
                     overrides: Vec::new(),
@@ -63,14 +64,15 @@ impl Chores {
             found.is_count_unknown = count.is_none() || !is_readable.unwrap_or(false);
             match self.postgres.commit_overrides().await {
                 Ok(found_now) => {
-                    let overrides = caught.with(found_now, now());
+                    let overrides = recent.with(found_now, now());
                     if overrides != found.overrides && !overrides.is_empty() {
-                        tracing::warn!(?overrides, "commits that wait for nobody's confirmation");
+                        tracing::warn!(overrides = overrides.join("; "), "synchronous_commit is overridden; these commits do not wait for a \
+                         synchronous standby");
                     }
                     found.overrides = overrides;
                     found.is_known = true;
                 }
-                Err(error) => tracing::debug!(%error, "overrides could not be looked for"),
+                Err(error) => tracing::debug!(%error, "could not check for synchronous_commit overrides"),
             }
             self.findings.set_commits(found);
         }
@@ -94,7 +96,8 @@ impl Chores {
             if cancelled > 0 {
                 tracing::warn!(
                     cancelled,
-                    "waits for a standby's confirmation were cancelled: these commits may be lost by a failover"
+                    "waits for synchronous replication were cancelled; a failover may lose \
+                     these commits"
                 );
             }
             let previous = counted.send_replace(outcome.is_ok().then(|| monitor.cancelled_waits()));
@@ -114,12 +117,12 @@ impl Chores {
     }
 }
 
-/// Sessions seen lowering it, and when last.
+/// Sessions seen lowering `synchronous_commit`, and when each was last seen.
 #[derive(Default)]
 struct Caught(BTreeMap<String, Moment>);
 
 impl Caught {
-    /// Everything to tell of, sorted, with the sessions of the last while.
+    /// Merges `found` with the recently seen sessions and returns the sorted list.
     fn with(&mut self, found: CommitOverrides, now: Moment) -> Vec<String> {
         self.0.retain(|_, seen| now.since(*seen) < REMEMBERED);
         for line in found.momentary {
@@ -142,16 +145,16 @@ mod tests {
     fn a_session_that_was_caught_is_told_of_for_a_while_and_what_lasts_as_long_as_it_lasts() {
         let at = |seconds: u64| Moment(Duration::from_secs(1000 + seconds));
         let found = |lasting: &[&str], momentary: &[&str]| CommitOverrides {
-            lasting: lasting.iter().map(|it| (*it).to_owned()).collect(),
-            momentary: momentary.iter().map(|it| (*it).to_owned()).collect(),
+            lasting: lasting.iter().map(|item| (*item).to_owned()).collect(),
+            momentary: momentary.iter().map(|item| (*item).to_owned()).collect(),
         };
-        let mut caught = Caught::default();
-        let both = caught.with(found(&["role b: x"], &["a session: x"]), at(0));
+        let mut recent = Caught::default();
+        let both = recent.with(found(&["role b: x"], &["a session: x"]), at(0));
         assert_eq!(both, ["a session: x", "role b: x"]);
-        assert_eq!(caught.with(found(&[], &[]), at(599)), ["a session: x"]);
-        assert!(caught.with(found(&[], &[]), at(600)).is_empty());
-        let many: Vec<String> = (0..MOST + 5).map(|it| format!("{it:03}")).collect();
+        assert_eq!(recent.with(found(&[], &[]), at(599)), ["a session: x"]);
+        assert!(recent.with(found(&[], &[]), at(600)).is_empty());
+        let many: Vec<String> = (0..MOST + 5).map(|item| format!("{item:03}")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
-        assert_eq!(caught.with(found(&[], &many), at(700)).len(), MOST);
+        assert_eq!(recent.with(found(&[], &many), at(700)).len(), MOST);
     }
 }

@@ -1,5 +1,5 @@
-//! Copies that are made beside the data there is, which goes on until they are complete: of the repository, or by a
-//! program of the operator's.
+//! Builds a new data directory from the repository or with `clone_command`, while the old server
+//! keeps running.
 
 use cluster_core::model::{Epoch, RequestId};
 
@@ -7,27 +7,28 @@ use crate::postgres::{self, Upstream};
 
 use super::act::{Actor, Context, Done, Error, Repository, STOP_BUDGET, doing};
 
-/// Who makes the copy.
+/// How the copy is made.
 #[derive(Clone, Copy)]
 pub(super) enum Maker<'a> {
-    /// `clusterd-backup`, of the newest backup and the archive.
+    /// By `clusterd-backup`, from the latest backup and the WAL archive.
     Repository(Option<&'a dyn Repository>),
-    /// `postgres.clone_command`, of this server or of whatever it likes.
+    /// By `postgres.clone_command`, which may use this upstream or any other source.
     Command(&'a Upstream),
 }
 
 impl Actor {
-    /// The inner error: there is none, and why.
+    /// Makes a copy and swaps it in. The inner error means that this method failed and another may
+    /// be tried.
     pub(super) async fn copy_beside(
         &self,
-        maker: Maker<'_>,
+        method: Maker<'_>,
         epoch: Epoch,
         request: Option<&RequestId>,
         context: &Context,
     ) -> Result<Result<Done, String>, Error> {
-        let place = self.postgres.rebuilt_place();
-        let place = place.map_err(doing("find a place for the copy"))?;
-        let copied = match maker {
+        let target = self.postgres.rebuilt_place();
+        let target = target.map_err(doing("choose a directory for the copy"))?;
+        let copied = match method {
             Maker::Command(upstream) => {
                 let database = context.state.system_identifier;
                 let copied = self.postgres.copy_by_command(upstream, database).await;
@@ -38,27 +39,28 @@ impl Actor {
                     Some(request) => format!("reinit {request}"),
                     None => format!("clone of {} in epoch {epoch}", self.me),
                 };
-                repository.copy(&context.state, &place, &purpose).await
+                repository.copy(&context.state, &target, &purpose).await
             }
-            Maker::Repository(None) => Err("this member has no repository of backups".to_owned()),
+            Maker::Repository(None) => Err("this member has no backup repository".to_owned()),
         };
         let found = match copied {
             Ok(found) => found,
             Err(why) => {
-                tracing::warn!(why, "no copy was made that way");
+                tracing::warn!(why, "could not make a copy with this method");
                 return Ok(Err(why));
             }
         };
-        // Somebody was promoted meanwhile, of whom this action does not know. The copy stays for the next one.
+        // Another member was promoted after this action started. The copy is kept for the next
+        // action.
         let wanted = context.state.ledger.highest();
         if found > wanted && context.state.settings.standby_cluster.is_none() {
             let source = postgres::Error::CopyOfAnotherTimeline { found, wanted };
-            return Err(doing("take the copy")(source));
+            return Err(doing("use the copy")(source));
         }
         let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
         stopped.map_err(doing("stop PostgreSQL"))?;
-        let taken = self.postgres.take_rebuilt().await;
-        taken.map_err(doing("put the copy in place"))?;
+        let swapped = self.postgres.take_rebuilt().await;
+        swapped.map_err(doing("move the copy into place"))?;
         self.may_hold(epoch).await?;
         self.new_incarnation().await?;
         Ok(Ok(Done::Rejoined {

@@ -173,8 +173,8 @@ impl Chores {
             return None;
         }
         let applied = self.state.borrow();
-        let reign = applied.state.granted()?;
-        (reign.holder == self.me && reign.fork.is_some()).then_some(reign.epoch)
+        let epoch_state = applied.state.granted()?;
+        (epoch_state.holder == self.me && epoch_state.fork.is_some()).then_some(epoch_state.epoch)
     }
 
     fn are_standbys_locked_out(&self, primary: &Primary) -> bool {

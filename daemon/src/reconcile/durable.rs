@@ -1,7 +1,7 @@
-//! What a member keeps durably outside PGDATA: incarnation, promise, used epoch, marker.
+//! The member's durable record outside PGDATA: incarnation, promised epoch, used epoch and marker.
 //!
-//! One small JSON file, replaced atomically and synced with its directory before anybody is told
-//! [F13 H9]. A damaged file is an error with a way out, never a default.
+//! It is one small JSON file, replaced atomically and synced with its directory before any change
+//! is reported. A damaged file is an error; it never falls back to defaults.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -12,37 +12,37 @@ use std::sync::{Arc, Mutex, PoisonError};
 use cluster_core::model::view::Durable;
 use clusterd_guard::mutants::{self, Mutant};
 
-/// Its name in the state directory; the guard looks at it, too.
+/// File name in the state directory. The guard also reads it.
 pub const FILE: &str = "member.json";
 
 /// Why the record could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file system said no.
+    /// An I/O error.
     #[error("could not {verb} {path}")]
     File {
-        /// What was tried.
+        /// The operation that failed.
         verb: &'static str,
-        /// On what.
+        /// The file.
         path: PathBuf,
-        /// How it failed.
+        /// The cause.
         #[source]
         source: io::Error,
     },
-    /// Not what this daemon wrote.
+    /// The file cannot be parsed.
     #[error(
-        "{path} is damaged ({why}); its promises are lost, so this member must come back empty: \
-         move {path} and the Raft directory aside and run `clusterctl members replace`"
+        "{path} is damaged ({why}); this member has lost its epoch promises and must rejoin \
+         empty: move {path} and the Raft directory away and run `clusterctl members replace`"
     )]
     Damaged {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         why: String,
     },
 }
 
-/// The record and its copy in memory. Clones are the same.
+/// The record, cached in memory. Clones share it.
 #[derive(Clone)]
 pub struct DurableRecord {
     path: PathBuf,
@@ -50,13 +50,13 @@ pub struct DurableRecord {
 }
 
 impl DurableRecord {
-    /// Reads the record of this member; a missing file is a member that has promised nothing.
+    /// Reads the record. A missing file means that the member has made no promise yet.
     ///
     /// # Errors
-    /// It cannot be read or is damaged.
+    /// The file is unreadable or damaged.
     pub fn open(state_dir: &Path) -> Result<DurableRecord, Error> {
         let path = state_dir.join(FILE);
-        let kept = match fs::read_to_string(&path) {
+        let current = match fs::read_to_string(&path) {
             Ok(text) => serde_json::from_str(&text).map_err(|error| Error::Damaged {
                 path: path.clone(),
                 why: error.to_string(),
@@ -72,11 +72,11 @@ impl DurableRecord {
         };
         Ok(DurableRecord {
             path,
-            kept: Arc::new(Mutex::new(kept)),
+            kept: Arc::new(Mutex::new(current)),
         })
     }
 
-    /// As it is on disk.
+    /// The record as stored on disk.
     pub fn get(&self) -> Durable {
         self.kept
             .lock()
@@ -84,24 +84,24 @@ impl DurableRecord {
             .clone()
     }
 
-    /// Changes the record; on disk when this returns. Promise and used epoch never go back.
+    /// Changes the record and returns once it is on disk. `min_epoch` and `used` never decrease.
     ///
     /// # Errors
-    /// The record on disk is the old one or the new one, the one in memory the old.
+    /// The write failed. The file holds either version; the cache holds the old one.
     pub async fn change(
         &self,
         change: impl FnOnce(&mut Durable) + Send + 'static,
     ) -> Result<Durable, Error> {
         let record = self.clone();
         let written = tokio::task::spawn_blocking(move || {
-            let mut kept = record.kept.lock().unwrap_or_else(PoisonError::into_inner);
-            let mut new = kept.clone();
+            let mut current = record.kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut new = current.clone();
             change(&mut new);
-            new.min_epoch = new.min_epoch.max(kept.min_epoch);
-            new.used = new.used.max(kept.used);
-            if new != *kept {
+            new.min_epoch = new.min_epoch.max(current.min_epoch);
+            new.used = new.used.max(current.used);
+            if new != *current {
                 write(&record.path, &new)?;
-                *kept = new.clone();
+                *current = new.clone();
             }
             Ok(new)
         });
@@ -153,8 +153,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_promise_survives_and_never_goes_back() {
-        let place = tempfile::tempdir().expect("a directory");
-        let record = DurableRecord::open(place.path()).expect("empty");
+        let dir = tempfile::tempdir().expect("a directory");
+        let record = DurableRecord::open(dir.path()).expect("empty");
         let incarnation = Some(Incarnation(7));
         record
             .change(move |durable| {
@@ -163,7 +163,7 @@ mod tests {
             })
             .await
             .expect("written");
-        let again = DurableRecord::open(place.path()).expect("readable");
+        let again = DurableRecord::open(dir.path()).expect("readable");
         assert_eq!(again.get().min_epoch, Epoch(4));
         assert_eq!(again.get().incarnation, incarnation);
         let after = again
@@ -175,9 +175,9 @@ mod tests {
 
     #[test]
     fn a_damaged_record_is_refused_with_its_name_and_the_way_out() {
-        let place = tempfile::tempdir().expect("a directory");
-        fs::write(place.path().join("member.json"), "{\"min_epoch\":").expect("written");
-        let error = DurableRecord::open(place.path())
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::write(dir.path().join("member.json"), "{\"min_epoch\":").expect("written");
+        let error = DurableRecord::open(dir.path())
             .err()
             .expect("refused")
             .to_string();

@@ -1,4 +1,4 @@
-//! "If the primary died now …", answered from the board by the decision's own code.
+//! Predicts what would happen if the primary failed now, using the real decision code.
 
 use cluster_core::decide;
 use cluster_core::decide::candidate::Assessment;
@@ -7,11 +7,11 @@ use cluster_core::model::MemberName;
 use crate::board::{Board, Candidate, Foresight};
 use crate::lease::now;
 
-/// Asks `decide` about a world without the primary.
+/// Runs `decide` on the local status as if the primary were lost.
 pub struct BoardForesight;
 
-/// Everybody but the one that is imagined to be dead.
-fn sentences(assessment: &Assessment, dead: Option<&MemberName>) -> Vec<(String, String)> {
+/// One reason code and message for each member except the primary that is assumed lost.
+fn sentences(assessment: &Assessment, lost_primary: Option<&MemberName>) -> Vec<(String, String)> {
     let candidates = assessment.candidates.iter().map(|candidate| {
         let text = format!(
             "{} could be promoted: {} of epoch {}, priority {}",
@@ -23,28 +23,28 @@ fn sentences(assessment: &Assessment, dead: Option<&MemberName>) -> Vec<(String,
         ("candidate".to_owned(), text)
     });
     let refused = assessment.refused.iter();
-    let refused = refused.filter(|(member, _)| Some(member) != dead);
+    let refused = refused.filter(|(member, _)| Some(member) != lost_primary);
     let refused = refused.map(|(member, why)| {
         (
             "no-candidate".to_owned(),
-            format!("{member} could not: {why}"),
+            format!("{member} could not be promoted: {why}"),
         )
     });
     candidates.chain(refused).collect()
 }
 
 impl Foresight for BoardForesight {
-    fn explain(&self, board: &Board) -> Vec<(String, String)> {
-        let (obstacle, (verdict, mut assessment)) = board.look(now(), |view| {
+    fn explain(&self, status: &Board) -> Vec<(String, String)> {
+        let (obstacle, (verdict, mut assessment)) = status.look(now(), |view| {
             (decide::explain::obstacle(view), decide::explain(view))
         });
-        let dead = board.state.granted().map(|reign| &reign.holder);
+        let lost_primary = status.state.granted().map(|epoch_state| &epoch_state.holder);
         let (code, text) = match obstacle {
             Some(obstacle) => {
                 let blocked = assessment.candidates.drain(..);
                 assessment
                     .refused
-                    .extend(blocked.map(|found| (found.seal.member, obstacle.to_string())));
+                    .extend(blocked.map(|candidate| (candidate.seal.member, obstacle.to_string())));
                 (
                     obstacle.code(),
                     format!("Failover is not possible: {obstacle}"),
@@ -54,18 +54,18 @@ impl Foresight for BoardForesight {
         };
         let first = (code.to_owned(), format!("If the primary died now: {text}"));
         std::iter::once(first)
-            .chain(sentences(&assessment, dead))
+            .chain(sentences(&assessment, lost_primary))
             .collect()
     }
 
-    fn candidates(&self, board: &Board) -> Vec<Candidate> {
-        let (_, assessment) = board.look(now(), decide::explain);
-        let holder = board.state.granted().map(|reign| reign.holder.clone());
-        let good = assessment.candidates.iter().map(|found| Candidate {
-            member: found.seal.member.clone(),
+    fn candidates(&self, status: &Board) -> Vec<Candidate> {
+        let (_, assessment) = status.look(now(), decide::explain);
+        let holder = status.state.granted().map(|epoch_state| epoch_state.holder.clone());
+        let eligible = assessment.candidates.iter().map(|candidate| Candidate {
+            member: candidate.seal.member.clone(),
             reasons: Vec::new(),
         });
-        let bad = assessment
+        let ineligible = assessment
             .refused
             .iter()
             .filter(|(member, _)| Some(member) != holder.as_ref())
@@ -73,6 +73,6 @@ impl Foresight for BoardForesight {
                 member: member.clone(),
                 reasons: vec![why.clone()],
             });
-        good.chain(bad).collect()
+        eligible.chain(ineligible).collect()
     }
 }

@@ -1,4 +1,5 @@
-//! The old primary's part of a hand-over: writers are gone, and the target has everything.
+//! Drains the old primary in a switchover: ends client sessions and waits for the target to flush
+//! all WAL.
 
 use std::time::Duration;
 
@@ -7,44 +8,46 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::act::{Actor, Done, Error, doing};
 
-/// A checkpoint before a hand-over.
+/// Timeout for the checkpoint before a switchover.
 pub(super) const CHECKPOINT_LIMIT: Duration = Duration::from_secs(25);
-/// The target of a hand-over catches up after writers are gone.
+/// Timeout for the target to catch up once clients are rejected.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
-/// How often a wait looks again while clients are kept out.
+/// Polling interval while clients are rejected.
 const LOOK: Duration = Duration::from_millis(2);
 
 impl Actor {
-    /// The operator's program and a checkpoint first, while clients still write; then the poolers hold them
-    /// back, and the gap begins.
+    /// Runs the `before_stop` callback and a checkpoint while clients still write, then pauses the
+    /// poolers, which starts the outage.
     pub(super) async fn drain(&self, request: RequestId, to: &MemberName) -> Result<Done, Error> {
         self.callbacks.before_stop().await;
         self.postgres
             .checkpoint(CHECKPOINT_LIMIT)
             .await
-            .map_err(doing("checkpoint"))?;
-        // It stays as it is until this server is started again, and then everybody waits.
+            .map_err(doing("run a checkpoint"))?;
+        // The control data does not change until this server restarts, so read it before the
+        // outage.
         if let Err(error) = self.postgres.remember_control_data().await {
-            tracing::debug!(%error, "the control file is read later");
+            tracing::debug!(%error, "could not read the control file in advance");
         }
         self.poolers.pause(&request).await;
-        let begin = Instant::now();
-        let passed = |what| tracing::debug!(what, ms = milliseconds(begin.elapsed()), "drain");
+        let started = Instant::now();
+        let log_step = |what| tracing::debug!(what, ms = milliseconds(started.elapsed()), "switchover drain step finished");
         self.postgres
             .close_gate()
             .await
-            .map_err(doing("keep clients out"))?;
-        passed("closed");
+            .map_err(doing("reject new client connections"))?;
+        log_step("closed");
         let drained = async {
             loop {
                 self.wait_until_silent().await?;
-                passed("silent");
-                // A session that was ended leaves the record of its abort behind, flushed by nobody. It would come
-                // to the disk after the target was asked, and the old primary would have more than anybody.
+                log_step("sessions-ended");
+                // A terminated session leaves an unflushed abort record. If it reached the disk
+                // after the target was checked, the old primary would have WAL that no other member
+                // has.
                 let flushed = self.postgres.nudge().await;
-                flushed.map_err(doing("flush what ended sessions left"))?;
+                flushed.map_err(doing("flush the WAL of terminated sessions"))?;
                 if let Some(at) = self.wait_until_flushed(to).await? {
-                    passed("flushed");
+                    log_step("flushed");
                     return Ok(at);
                 }
             }
@@ -52,35 +55,36 @@ impl Actor {
         match timeout(DRAIN_LIMIT, drained).await {
             Ok(drained) => drained.map(|at| Done::Drained(request, at)),
             Err(_elapsed) => Err(Error::TimedOut {
-                what: "draining",
+                what: "draining the primary",
                 limit: DRAIN_LIMIT,
             }),
         }
     }
 
-    /// A session told to end may finish its commit first.
+    /// Terminates client sessions until none is left; a session may finish its commit first.
     async fn wait_until_silent(&self) -> Result<(), Error> {
         loop {
-            let told = self.postgres.end_client_sessions().await;
-            if told.map_err(doing("end client sessions"))? == 0 {
+            let terminated = self.postgres.end_client_sessions().await;
+            if terminated.map_err(doing("end client sessions"))? == 0 {
                 return Ok(());
             }
             sleep(LOOK).await;
         }
     }
 
-    /// Until `to` has flushed everything this primary has; says how much that is. None: a session that was logging
-    /// in while the gate closed was not seen before, and may write.
+    /// Waits until `to` has flushed all of this primary's WAL and returns that position. Returns
+    /// `None` if a client session appears, which happens when it was logging in while `pg_hba.conf`
+    /// changed.
     async fn wait_until_flushed(&self, to: &MemberName) -> Result<Option<Lsn>, Error> {
         let name = format!("{to}~");
         loop {
-            let looked = self.postgres.look_at_drain(&name).await;
-            let looked = looked.map_err(doing("see how far the target is"))?;
-            if looked.clients > 0 {
+            let progress = self.postgres.look_at_drain(&name).await;
+            let progress = progress.map_err(doing("check the flush position of the switchover target"))?;
+            if progress.clients > 0 {
                 return Ok(None);
             }
-            if looked.confirmed >= looked.flushed {
-                return Ok(Some(looked.flushed));
+            if progress.confirmed >= progress.flushed {
+                return Ok(Some(progress.flushed));
             }
             sleep(LOOK).await;
         }

@@ -1,7 +1,8 @@
-//! A planned restart of the primary: the clean shutdown, and the run that records lowered parameters.
+//! A planned restart of the primary: the clean shutdown, and the single-user run that records
+//! lowered parameters.
 //!
-//! Holds no rule; `cluster_core::decide::lowering` says when, and what becomes of it when this daemon dies
-//! in between.
+//! `cluster_core::decide::lowering` decides when these run and how to resume if the daemon dies
+//! between them.
 
 use std::time::Duration;
 
@@ -14,18 +15,19 @@ use super::act::{Actor, Context, Done, Error, doing};
 
 /// A second checkpoint follows one that took longer than this, to keep the shutdown checkpoint short.
 const LONG_CHECKPOINT: Duration = Duration::from_secs(1);
-/// A checkpoint before the shutdown. Clients are served meanwhile.
+/// Timeout for the checkpoint before the shutdown. Clients are served meanwhile.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(240);
-/// The shutdown itself, which waits for the archiver and all WAL senders. Then the server is killed.
+/// Timeout for the shutdown, which waits for the archiver and all WAL senders. After it the server
+/// is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 impl Actor {
     /// Shuts the primary down cleanly. The hook and a checkpoint come first, while clients still write.
     pub(super) async fn shut_down(&self) -> Result<(), Error> {
         self.callbacks.before_stop().await;
-        let begin = Instant::now();
+        let started = Instant::now();
         self.checkpoint().await;
-        if begin.elapsed() > LONG_CHECKPOINT {
+        if started.elapsed() > LONG_CHECKPOINT {
             self.checkpoint().await;
         }
         let stopped = self.postgres.stop(StopMode::Fast, STOP_LIMIT).await;
@@ -39,7 +41,7 @@ impl Actor {
         }
     }
 
-    /// What is recorded is what the next start, a standby's, would have.
+    /// Records in the WAL the parameter values that the next start, as a standby, will use.
     pub(super) async fn lower_parameters(
         &self,
         timeline: TimelineId,
@@ -48,8 +50,8 @@ impl Actor {
     ) -> Result<Done, Error> {
         let inputs = self.inputs(&context.state);
         let recorded = self.postgres.lower_parameters(&inputs, timeline, start);
-        let end = recorded.await.map_err(doing("record lower parameters"))?;
-        tracing::info!(from = %start, lsn = %end, "lower parameters are recorded");
+        let end = recorded.await.map_err(doing("record the lowered parameters"))?;
+        tracing::info!(from = %start, lsn = %end, "recorded the lowered parameters in the WAL");
         Ok(Done::Lowered(end))
     }
 }

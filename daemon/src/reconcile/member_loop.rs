@@ -1,7 +1,7 @@
-//! The member's loop: look, decide, act, tell. One thing a turn.
+//! The member loop: observe, decide, report and start at most one action per iteration.
 //!
-//! A turn is quick. What takes long runs as one task; the loop goes on looking meanwhile, and the
-//! only thing that may interrupt that task is a fence.
+//! Iterations are short. An action runs as a separate task while the loop keeps observing, and only
+//! a fence may interrupt it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,164 +36,164 @@ use super::running::{
     Running, kills, milliseconds, released_epoch, starts_something, touches_nothing, word,
 };
 
-/// After a message that did not reach the leader.
+/// Delay before retrying a proposal that did not reach the leader.
 const TELL_AGAIN: Duration = Duration::from_millis(40);
-/// What was seen counts for so long when only the truth or the lease has changed since. Judgement: a few looks on
-/// a busy machine.
+/// An observation is reused for this long if only the cluster state or the lease has changed.
+/// Covers a few iterations on a busy machine.
 const STILL_SO: Duration = Duration::from_millis(50);
-/// After a failed action, so that a lasting fault does not spin.
+/// Delay after a failed action, so that a persistent fault does not cause a busy loop.
 const AFTER_FAILURE: Duration = Duration::from_millis(300);
 
-/// What this member says of itself in every report, whatever happens.
+/// The constant fields of this member's reports.
 #[derive(Clone, Debug)]
 pub struct Introduction {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// Own Raft id.
+    /// Its Raft node id.
     pub node: NodeId,
-    /// This process.
+    /// Random id of this daemon process.
     pub daemon_start: String,
-    /// Where it listens.
+    /// Its advertised addresses.
     pub addresses: Addresses,
     /// Its tags.
     pub tags: Tags,
-    /// Version number of its PostgreSQL programs, e.g. 150000.
+    /// Version number of its PostgreSQL binaries, e.g. 150000.
     pub server_version: Option<u32>,
-    /// It has no PostgreSQL.
+    /// Whether it is a witness, without PostgreSQL.
     pub is_witness: bool,
 }
 
-/// Where the loop's results go.
+/// The channels on which the loop publishes its results.
 pub struct Outlets {
-    /// The newest report.
+    /// The latest report.
     pub report: watch::Sender<Option<MemberReport>>,
-    /// The newest status.
+    /// The latest PostgreSQL status.
     pub seen: watch::Sender<PostgresStatus>,
-    /// What the newest turn said.
+    /// The result of the latest iteration.
     pub verdict: watch::Sender<Looked>,
 }
 
-/// What the newest turn of the loop said.
+/// The result of the member loop's latest iteration.
 #[derive(Clone, Debug, Default)]
 pub struct Looked {
     /// The verdict.
     pub line: Option<VerdictLine>,
-    /// When the loop turned.
+    /// When the iteration ran.
     pub looked_at: Option<Moment>,
     /// When PostgreSQL last answered.
     pub answered_at: Option<Moment>,
 }
 
-/// The loop's parts.
+/// The member loop.
 pub struct MemberLoop {
-    /// Who this is.
+    /// This member's identity.
     pub who: Introduction,
-    /// None on a witness.
+    /// Executes actions; `None` on a witness.
     pub actor: Option<Actor>,
-    /// Events of the guard, to look at once.
+    /// The guard, whose events trigger an immediate iteration.
     pub guard: Option<Guard>,
-    /// The truth.
+    /// The replicated cluster state.
     pub store: ClusterStore,
-    /// The lease.
+    /// The primary lease.
     pub lease: LeaseKeeper,
-    /// What the chores found.
+    /// Results of the background tasks.
     pub findings: Arc<Findings>,
     /// The flush marks of all members.
     pub high_water: HighWater,
-    /// What the rule's keeper has proven.
+    /// The sync quorum verified on the local primary.
     pub kept: watch::Receiver<Kept>,
-    /// Merged reports of the leader; tells which members are heard.
+    /// All members' reports as merged by the leader; shows which members are reachable.
     pub merged: watch::Receiver<Arc<BTreeMap<MemberName, Seen>>>,
-    /// Whether everything a leader had committed at our start is applied here.
+    /// Whether this member has applied everything that was committed when it started.
     pub is_current: watch::Receiver<bool>,
-    /// When two copies do not fit, the old one may be removed first.
+    /// Whether a clone may remove the old data directory first when there is no space for both.
     pub clones_in_place: bool,
-    /// This member was told to leave: nothing is started any more.
+    /// Whether this member was asked to leave, after which it starts nothing.
     pub leaving: watch::Receiver<bool>,
-    /// The operator's programs.
+    /// The configured callbacks.
     pub callbacks: Callbacks,
-    /// Results.
+    /// Channels for the loop's results.
     pub outlets: Outlets,
 }
 
 type Ended = (Action, Result<Done, Error>);
 
 impl MemberLoop {
-    /// Runs until `shutdown`; the guard and PostgreSQL go on without it.
+    /// Runs until `shutdown`; the guard and PostgreSQL keep running afterwards.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
         tokio::spawn(self.high_water.clone().persist());
         let mut memory = Memory::default();
         let mut running: Option<Running> = None;
-        let (ended, mut endings) = mpsc::channel::<Ended>(4);
+        let (outcome_sender, mut outcomes) = mpsc::channel::<Ended>(4);
         let mut state = self.store.watch();
         let mut lease = self.lease.watch();
         let mut current = self.is_current.clone();
-        let mut kept = self.kept.clone();
+        let mut quorum_status = self.kept.clone();
         let mut guard = self.guard.as_ref().map(|guard| guard.events());
         let mut next = Instant::now();
-        let mut is_at_once = false;
+        let mut is_immediate = false;
         loop {
-            // Whatever else wakes the loop may have changed the server.
-            let mut is_still_so = is_at_once;
+            // After any other wake-up the server may have changed.
+            let mut reuse_observation = is_immediate;
             tokio::select! {
                 biased;
                 _ = shutdown.wait_for(|stop| *stop) => break,
-                Some((action, outcome)) = endings.recv() => {
+                Some((action, outcome)) = outcomes.recv() => {
                     match released_epoch(&action) {
                         Some(_) => memory.releasing = None,
                         None => running = None,
                     }
-                    is_still_so = touches_nothing(&action);
+                    reuse_observation = touches_nothing(&action);
                     next = self.take_ending(&mut memory, &action, outcome);
                 }
-                _ = state.changed() => (next, is_still_so) = (Instant::now(), true),
+                _ = state.changed() => (next, reuse_observation) = (Instant::now(), true),
                 _ = lease.changed(), if memory.waits_for_lease() => {
-                    (next, is_still_so) = (Instant::now(), true);
+                    (next, reuse_observation) = (Instant::now(), true);
                 }
-                _ = current.changed() => (next, is_still_so) = (Instant::now(), false),
-                // A witness has no keeper.
-                Ok(()) = kept.changed() => (next, is_still_so) = (Instant::now(), false),
-                () = guard_event(&mut guard) => (next, is_still_so) = (Instant::now(), false),
+                _ = current.changed() => (next, reuse_observation) = (Instant::now(), false),
+                // On a witness this channel has no sender.
+                Ok(()) = quorum_status.changed() => (next, reuse_observation) = (Instant::now(), false),
+                () = guard_event(&mut guard) => (next, reuse_observation) = (Instant::now(), false),
                 () = sleep_until(next) => {}
             }
-            if !is_still_so {
+            if !reuse_observation {
                 memory.last_look = None;
             }
             if Instant::now() < next {
                 continue;
             }
-            let pace = self.turn(&mut memory, &mut running, &ended).await;
-            is_at_once = pace.is_zero();
-            next = coalesced::after(pace);
+            let delay = self.turn(&mut memory, &mut running, &outcome_sender).await;
+            is_immediate = delay.is_zero();
+            next = coalesced::after(delay);
         }
         if let Some(running) = running {
             running.task.abort();
         }
     }
 
-    /// One turn; returns when to look again.
+    /// Runs one iteration and returns the delay until the next.
     async fn turn(
         &self,
         memory: &mut Memory,
         running: &mut Option<Running>,
-        ended: &mpsc::Sender<Ended>,
+        outcome_sender: &mpsc::Sender<Ended>,
     ) -> Duration {
-        let looked = match memory.last_look.take() {
-            Some((at, looked)) if at.elapsed() < STILL_SO => (at, looked),
+        let observation = match memory.last_look.take() {
+            Some((at, observation)) if at.elapsed() < STILL_SO => (at, observation),
             _ => (Instant::now(), self.look().await),
         };
-        let (_, looked) = &*memory.last_look.insert(looked);
-        let looked = looked.clone();
+        let (_, observation) = &*memory.last_look.insert(observation);
+        let observation = observation.clone();
         let applied = self.store.state();
         let times = applied.state.settings.times();
         let durable = self
             .actor
             .as_ref()
-            .map(|a| a.durable.get())
+            .map(|executor| executor.durable.get())
             .unwrap_or_default();
-        memory.learn(&self.who.me, &looked, &durable);
+        memory.learn(&self.who.me, &observation, &durable);
         let start_error = || self.server_error("PostgreSQL exited during startup");
-        memory.retries.observe(&looked.postgres, now(), start_error);
+        memory.retries.observe(&observation.postgres, now(), start_error);
         let high_water = self.high_water.of(durable.incarnation);
         if memory
             .seal
@@ -202,7 +202,7 @@ impl MemberLoop {
         {
             memory.seal = None;
         }
-        self.learn_identity(memory, &looked).await;
+        self.learn_identity(memory, &observation).await;
         let busy = running.as_ref().map(Running::busy);
         let holder = self.lease.holder();
         let health = self.findings.health();
@@ -217,9 +217,9 @@ impl MemberLoop {
             truth_is_current: *self.is_current.borrow(),
             times,
             durable: &durable,
-            postgres: &looked.postgres,
+            postgres: &observation.postgres,
             system_identifier: memory.system_identifier,
-            set: &looked.set,
+            set: &observation.set,
             holder: &holder,
             health: &health,
             busy: busy.as_ref(),
@@ -234,7 +234,7 @@ impl MemberLoop {
             needs_rewind: memory.needs_rewind,
             rewind_impossible: memory.rewind_impossible,
             high_water,
-            no_room: memory.no_room.as_ref().map(|(room, _)| room),
+            no_room: memory.no_room.as_ref().map(|(shortage, _)| shortage),
             spent_donor: memory.spent_donor.as_ref(),
             spent_source: spent_source.as_ref(),
             clones_in_place: self.clones_in_place,
@@ -249,15 +249,15 @@ impl MemberLoop {
         if *self.leaving.borrow() && starts_something(&verdict.action) {
             verdict = MemberVerdict {
                 action: Action::Idle,
-                reason: Reason::OnRequest("this member was told to leave".to_owned()),
+                reason: Reason::OnRequest("this member was asked to leave".to_owned()),
             };
         }
         self.tell_callbacks(&view);
-        self.publish(memory, &looked, &durable, &verdict, busy, &applied, times);
+        self.publish(memory, &observation, &durable, &verdict, busy, &applied, times);
         if !touches_nothing(&verdict.action) {
             memory.last_look = None;
         }
-        self.start(memory, running, ended, verdict, &applied.state, times)
+        self.start(memory, running, outcome_sender, verdict, &applied.state, times)
     }
 
     async fn look(&self) -> Observation {
@@ -275,9 +275,9 @@ impl MemberLoop {
     }
 
     /// The system identifier is read once for each data directory.
-    async fn learn_identity(&self, memory: &mut Memory, looked: &Observation) {
+    async fn learn_identity(&self, memory: &mut Memory, observation: &Observation) {
         let Some(actor) = &self.actor else { return };
-        match looked.postgres {
+        match observation.postgres {
             PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
                 memory.system_identifier = None;
             }
@@ -293,12 +293,12 @@ impl MemberLoop {
         }
     }
 
-    /// Starts the decided action, or lets the running one go on.
+    /// Starts the chosen action unless another is running; only a fence replaces a running action.
     fn start(
         &self,
         memory: &mut Memory,
         running: &mut Option<Running>,
-        ended: &mpsc::Sender<Ended>,
+        outcome_sender: &mpsc::Sender<Ended>,
         verdict: MemberVerdict,
         state: &Arc<cluster_core::model::ClusterState>,
         times: LeaseTimes,
@@ -325,13 +325,13 @@ impl MemberLoop {
         if let Reason::LeavesSource(source) = &verdict.reason {
             memory.spent_source = Some((source.clone(), Instant::now()));
         }
-        if let Some(under_way) = running {
-            let is_fencing = kills(&under_way.action);
+        if let Some(current) = running {
+            let is_fencing = kills(&current.action);
             if !is_fence || is_fencing {
-                return under_way.pace(state);
+                return current.pace(state);
             }
-            tracing::warn!(action = ?under_way.action, "interrupted by a fence");
-            under_way.task.abort();
+            tracing::warn!(action = word(&current.action), "action interrupted to fence PostgreSQL");
+            current.task.abort();
             *running = None;
         }
         if verdict.action == Action::Idle {
@@ -346,24 +346,25 @@ impl MemberLoop {
             progress,
         };
         if matches!(verdict.action, Action::LowerParameters { .. }) {
-            // Its WAL goes on behind what it has sealed.
+            // This action writes WAL beyond the sealed position.
             memory.seal = None;
         }
-        let (actor, ended, action) = (actor.clone(), ended.clone(), verdict.action.clone());
+        let (actor, outcome_sender, action) = (actor.clone(), outcome_sender.clone(), verdict.action.clone());
         let released = released_epoch(&action);
         let task = tokio::spawn(async move {
-            let begin = Instant::now();
+            let started_at = Instant::now();
             let outcome = actor.perform(action.clone(), context).await;
             tracing::debug!(
                 action = word(&action),
-                took_ms = milliseconds(begin.elapsed()),
+                took_ms = milliseconds(started_at.elapsed()),
                 is_done = outcome.is_ok(),
-                "an action ended"
+                "action finished"
             );
-            let _ = ended.send((action, outcome)).await;
+            let _ = outcome_sender.send((action, outcome)).await;
         });
         if released.is_some() {
-            // Told beside the next steps: sealing need not wait for the leader's answer.
+            // `Release` runs concurrently with the next steps: sealing need not wait for the
+            // leader's answer.
             memory.releasing = released;
             return Duration::ZERO;
         }
@@ -383,8 +384,8 @@ impl MemberLoop {
         outcome: Result<Done, Error>,
     ) -> Instant {
         match outcome {
-            // Files that end before what this member once had are no vote: recovery will say the same,
-            // and then it is another life.
+            // Ignore a seal whose WAL ends before this member's known flush position. Recovery will
+            // reach the same end, and the directory then becomes a new incarnation.
             Ok(Done::Sealed(seal))
                 if self.high_water.of(Some(seal.incarnation)) > Some(seal.end) =>
             {
@@ -403,7 +404,7 @@ impl MemberLoop {
             Err(error) => {
                 let text = telemetry::chain(&error);
                 if memory.failure.as_ref() != Some(&text) {
-                    tracing::warn!(?action, error = text, "an action failed");
+                    tracing::warn!(action = word(action), error = text, "action failed");
                 }
                 memory.retries.failed(action, now(), text.clone());
                 memory.failure = Some(text);
@@ -420,7 +421,8 @@ impl MemberLoop {
                     Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
                         memory.stopped_for_restart(*epoch)
                     }
-                    // Once: clients wait, and it starts with what it had.
+                    // Do not retry: clients are waiting, so the server starts with its previous
+                    // values.
                     Action::LowerParameters { .. } => {
                         memory.lowered(LoweringRun::Failed);
                         return Instant::now();

@@ -1,4 +1,4 @@
-//! What the member's loop remembers from one turn to the next; nothing here must survive a restart.
+//! State that the member loop keeps between iterations. None of it needs to survive a restart.
 
 use std::time::Duration;
 
@@ -23,32 +23,35 @@ use super::act::Done;
 use super::observe::Observation;
 use super::promoting::REFUSED;
 use super::rule_keeper::Kept;
+use super::running::word;
 
-/// A look this often when nothing happens but clients' writes.
+/// Interval when nothing is happening except client writes.
 const CALM: Duration = Duration::from_millis(200);
-/// So much WAL between two looks is as good as none. Judgement: a few commits, one of them the daemon's own each second.
+/// Less WAL than this between two iterations counts as idle: a few commits, including the daemon's
+/// own probe each second.
 const LITTLE: u64 = 16 * 1024;
-/// A look this often while something is under way.
+/// Interval during a state transition.
 pub(super) const BRISK: Duration = Duration::from_millis(10);
-/// A look this often while an action runs that nobody looks into: its end is told.
+/// Interval while an action runs; its completion wakes the loop.
 pub(super) const WORKING: Duration = Duration::from_millis(40);
-/// A look this often while a rule change is open; it may stay open for long.
+/// Interval while a sync quorum change is open, which can last a long time.
 pub(super) const CHANGING: Duration = Duration::from_millis(30);
-/// A standby that gave another one no WAL is asked again after this.
+/// A cascading source that delivered no WAL is tried again after this time.
 const SOURCE_AGAIN: Duration = Duration::from_secs(60);
-/// A clone that did not fit is tried again after this where there is more room by now.
+/// A clone that ran out of disk space is retried after this time if enough space is now free.
 pub(super) const TRY_ROOM: Duration = Duration::from_secs(5);
-/// The same where the data volume shows no more room: another volume may.
+/// The retry delay if the data volume is still too full; the shortage may have been on another
+/// volume.
 pub(super) const TRY_NO_ROOM: Duration = Duration::from_secs(60);
 
-/// After its program refused a promotion this member is not chosen for so long. Judgement: every other one has been asked
-/// by then; with nobody else it is asked again.
+/// After `pre_promote` refuses, this member is not a candidate for this long. That is enough to try
+/// all the others; if none succeeds, it is tried again.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 
 /// A standby whose replay is held can seal only by reading its WAL, so a failed read is repeated.
 const WAL_READ_RETRY: Duration = Duration::from_secs(2);
 
-/// What is remembered between turns.
+/// State kept between iterations.
 #[derive(Default)]
 pub(super) struct Memory {
     pub(super) seal: Option<SealReport>,
@@ -63,31 +66,32 @@ pub(super) struct Memory {
     pub(super) system_identifier: Option<u64>,
     pub(super) verdict: Option<VerdictLine>,
     pub(super) answered_at: Option<Moment>,
-    /// The last failure's words, so that a lasting one is logged once.
+    /// The last error message, so that a persistent failure is logged only once.
     pub(super) failure: Option<String>,
     /// When the server log was last searched for a streaming error.
     pub(super) log_read_at: Option<Moment>,
     pub(super) retries: Retries,
     pub(super) pause: PauseGuard,
-    /// The epoch whose Release is on its way to the leader.
+    /// The epoch whose `Release` is being proposed.
     pub(super) releasing: Option<Epoch>,
-    /// The epoch that was given back by a fence, and why.
+    /// The epoch that this member relinquished, and the reason.
     pub(super) gave_up: Option<(Epoch, String)>,
-    /// When the operator's program last did not want a promotion.
+    /// When `pre_promote` last refused a promotion.
     pub(super) refused_at: Option<Instant>,
     /// The primary was stopped so that lower values can be recorded.
     pub(super) lowering: Option<Lowering>,
-    /// A clone did not fit, and when that was.
+    /// The last clone that ran out of disk space, and when.
     pub(super) no_room: Option<(NoRoom, Instant)>,
-    /// A standby of whom no clone could be made, until one was made of somebody else.
+    /// A standby that could not be cloned; avoided until a clone from another member succeeds.
     pub(super) spent_donor: Option<MemberName>,
-    /// The standby that was to give this one WAL and gave none, and when it was left.
+    /// A cascading source that delivered no WAL, and when it was abandoned.
     pub(super) spent_source: Option<(MemberName, Instant)>,
-    /// What was seen of the standbys, while PostgreSQL is a primary here.
+    /// Observations of the standbys while this member is the primary.
     pub(super) standbys: Option<StandbyWatch>,
-    /// How far WAL had come at the newest look, and whether it was hardly less at the one before.
+    /// The WAL position at the last iteration, and whether it had barely moved since the one
+    /// before.
     wal: (Option<Lsn>, bool),
-    /// The newest look and when it was, until something is done to the server or to its files.
+    /// The latest observation and its time; cleared when the server or its files may have changed.
     pub(super) last_look: Option<(Instant, Observation)>,
 }
 
@@ -97,25 +101,25 @@ impl Memory {
             .is_some_and(|at| at.elapsed() < WAL_READ_RETRY)
     }
 
-    /// Takes over what a look proves.
-    pub(super) fn learn(&mut self, me: &MemberName, looked: &Observation, durable: &Durable) {
-        if looked.answered_at.is_some() {
-            self.answered_at = looked.answered_at;
+    /// Updates the state from an observation.
+    pub(super) fn learn(&mut self, me: &MemberName, observation: &Observation, durable: &Durable) {
+        if observation.answered_at.is_some() {
+            self.answered_at = observation.answered_at;
         }
-        let wal = wal_of(&looked.postgres);
+        let wal = wal_of(&observation.postgres);
         self.wal = (
             wal,
             self.wal.0.is_some() == wal.is_some() && moved(self.wal.0, wal) < LITTLE,
         );
-        // A seal is for one promise and one life of the directory.
-        let is_void = self.seal.as_ref().is_some_and(|seal| {
+        // A seal is valid for one promised epoch and one incarnation.
+        let is_stale = self.seal.as_ref().is_some_and(|seal| {
             seal.target != durable.min_epoch || Some(seal.incarnation) != durable.incarnation
         });
-        if is_void {
+        if is_stale {
             self.seal = None;
             self.wal_read_failed_at = None;
         }
-        match &looked.postgres {
+        match &observation.postgres {
             PostgresStatus::Primary(primary) => {
                 self.last_flush = Some((primary.timeline, primary.flushed));
                 let epoch = durable.promoted;
@@ -166,51 +170,51 @@ impl Memory {
         }
     }
 
-    /// What is told of commits and who confirms them; only together with what the keeper knows of
-    /// the very same server process.
+    /// The synchronous replication report; `None` unless the observation and `quorum_status`
+    /// describe the same server process.
     pub(super) fn sync_report(
         &self,
         postgres: &PostgresStatus,
-        kept: &Kept,
+        quorum_status: &Kept,
         state: &ClusterState,
     ) -> Option<SyncReport> {
         let PostgresStatus::Primary(primary) = postgres else {
             return None;
         };
         let standbys = self.standbys.as_ref()?;
-        if !standbys.is_of(kept.epoch, primary) || kept.started_unix_ms != primary.started_unix_ms {
+        if !standbys.is_of(quorum_status.epoch, primary) || quorum_status.started_unix_ms != primary.started_unix_ms {
             return None;
         }
         let mut rules = state.live_rules.iter().rev();
-        let newest = rules.find(|rule| rule.epoch == kept.epoch);
+        let newest = rules.find(|quorum| quorum.epoch == quorum_status.epoch);
         Some(SyncReport {
-            epoch: kept.epoch,
-            started_unix_ms: kept.started_unix_ms,
-            given: kept.given,
-            proven: kept.proven,
+            epoch: quorum_status.epoch,
+            started_unix_ms: quorum_status.started_unix_ms,
+            given: quorum_status.given,
+            proven: quorum_status.proven,
             unusable: None,
             standbys: standbys.standbys(newest, now()),
         })
     }
 
-    /// For so long others are asked first.
+    /// Whether `pre_promote` refused recently, so that other members are tried first.
     pub(super) fn was_refused(&self) -> bool {
         self.refused_at.is_some_and(|at| at.elapsed() < ASK_AGAIN)
     }
 
-    /// The standby that is not asked for WAL yet.
+    /// The cascading source that is currently avoided.
     pub(super) fn spent_source(&self) -> Option<&MemberName> {
         let (source, since) = self.spent_source.as_ref()?;
         (since.elapsed() < SOURCE_AGAIN).then_some(source)
     }
 
-    /// Whether it fits by now is found out by trying.
+    /// Clears a disk space shortage after a delay, so that the clone is tried again.
     pub(super) fn forget_no_room(&mut self, free_bytes: Option<u64>) {
-        let is_over = self.no_room.is_some_and(|(room, since)| {
-            let fits = free_bytes.is_some_and(|free| free >= room.needs_bytes);
+        let is_retry_due = self.no_room.is_some_and(|(shortage, since)| {
+            let fits = free_bytes.is_some_and(|free| free >= shortage.needs_bytes);
             since.elapsed() >= if fits { TRY_ROOM } else { TRY_NO_ROOM }
         });
-        if is_over {
+        if is_retry_due {
             self.no_room = None;
         }
     }
@@ -233,7 +237,7 @@ impl Memory {
                 }
             }
             Done::RewindImpossible => self.rewind_impossible = true,
-            Done::NoRoom(room) => self.no_room = Some((room, Instant::now())),
+            Done::NoRoom(shortage) => self.no_room = Some((shortage, Instant::now())),
             Done::Prepared(epoch) => self.prepared = Some(epoch),
             Done::Refused(epoch) => {
                 self.gave_up = Some((epoch, REFUSED.to_owned()));
@@ -255,23 +259,23 @@ impl Memory {
         }
     }
 
-    /// It has not crashed: an operator asked for a restart.
+    /// Records that the primary stopped for a requested restart and did not crash.
     pub(super) fn stopped_for_restart(&mut self, epoch: Epoch) {
         let restart = RequestKind::RESTART;
         self.gave_up = Some((epoch, restart.to_owned()));
     }
 
-    /// How the run ended that records lower values.
+    /// Records the result of the run that writes the lowered parameters.
     pub(super) fn lowered(&mut self, run: LoweringRun) {
         if let Some(lowering) = &mut self.lowering {
             lowering.run = run;
         }
     }
 
-    /// A verdict is logged when it changes, not each turn.
+    /// Stores a verdict, and logs it only if it has changed.
     pub(super) fn note_verdict(&mut self, verdict: &MemberVerdict) {
         let (code, text) = (verdict.reason.code(), verdict.reason.to_string());
-        // What it is busy with was logged when it began.
+        // The running action was logged when it started.
         if code == "busy" && self.verdict.is_some() {
             return;
         }
@@ -282,7 +286,7 @@ impl Memory {
             }
             return;
         }
-        tracing::info!(reason = code, action = ?verdict.action, "{text}");
+        tracing::info!(reason = code, action = word(&verdict.action), "{text}");
         self.verdict = Some(VerdictLine {
             rule: "member".to_owned(),
             code: code.to_owned(),
@@ -291,23 +295,24 @@ impl Memory {
         });
     }
 
-    /// Whether the next confirmed renewal is what this member waits for.
+    /// Whether this member is waiting for the next confirmed renewal.
     pub(super) fn waits_for_lease(&self) -> bool {
         self.verdict
             .as_ref()
             .is_some_and(|line| line.code == "waiting-for-lease")
     }
 
-    /// How soon to look again when nothing is to be done.
+    /// The delay until the next iteration when there is no action to run.
     pub(super) fn pace(&self, state: &ClusterState) -> Duration {
         let verdict = self.verdict.as_ref().map(|line| line.code.as_str());
-        // In a hand-over whoever waits for the truth is woken by it, and looks would take the processor from those at work.
+        // During a switchover, state changes wake the members that wait; polling would take CPU
+        // from those doing the work.
         let is_woken = state.moving_request().is_some()
             && matches!(verdict, Some("sealed" | "serving" | "following"));
         if !is_woken && !member_may_rest(state, verdict) {
             return BRISK;
         }
-        // Who confirms commits here is being changed: every flush that a standby shows is news.
+        // During a sync quorum change, every flush by a standby matters.
         let is_changing = self.standbys.is_some() && state.live_rules.len() > 1;
         match self.wal {
             _ if is_changing => CHANGING,
@@ -317,8 +322,8 @@ impl Memory {
     }
 }
 
-/// A look this often where hardly any WAL is written: an idle cluster costs half as much. A report stays fresh for four
-/// renewals, so that two of three may be late.
+/// The interval when almost no WAL is written, which halves the cost of an idle cluster. A report
+/// stays fresh for four renewal intervals, so two of three may be late.
 pub(super) fn unhurried(times: LeaseTimes) -> Duration {
     (times.renew * 2).clamp(CALM, CALM * 2)
 }

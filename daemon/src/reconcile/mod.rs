@@ -1,19 +1,19 @@
-//! Two loops, each: observe → decide → act, one thing a turn.
+//! The two control loops. Each observes, decides and takes at most one step per iteration.
 //!
 //! ```text
-//!   member loop (everyone)                      cluster loop (the leader)
-//!   guard, PostgreSQL, lease, applied truth     members' reports, granter, applied truth
+//!   member loop (every member)                  leader loop (the Raft leader)
+//!   guard, PostgreSQL, lease, cluster state     member reports, granter, cluster state
 //!        │ MemberView                                 │ ClusterView
 //!        ▼                                            ▼
-//!   decide_member ─ Action ─► act                decide_cluster ─ Verdict ─► propose
+//!   decide_member ─ Action ─► execute            decide_cluster ─ Verdict ─► propose
 //!        │                                            │
 //!        └─ report ─► leader ◄─ merged view ──────────┘
 //! ```
 //!
-//! Beside the member loop of a primary its rule keeper brings the newest rule into force.
-//!
-//! The cluster loop only proposes, the member loop only acts. A turn is quick: what takes long runs
-//! as one task of `act`, and the loop goes on looking, reporting and, if it must, fencing.
+//! The leader loop only proposes commands; the member loop only acts on the local server. Iterations
+//! are short: an action runs as a separate task while the loop keeps observing, reporting and, if
+//! necessary, fencing. Background tasks run next to the member loop; on the primary, one of them
+//! applies the latest sync quorum.
 
 pub mod act;
 pub mod backend;

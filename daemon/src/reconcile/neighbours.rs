@@ -1,4 +1,5 @@
-//! What a server has to know of the other members: from where they stream, and a slot for each.
+//! What a server needs for the other members: their addresses for `pg_hba.conf`, and a replication
+//! slot each.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use cluster_core::model::{ClusterState, Lsn, MemberKind, MemberName};
 
 use crate::postgres::{MemberAddress, WantedSlot};
 
-/// Who may stream from this member: every other one with a PostgreSQL, from where Raft knows it.
+/// The addresses of all other database members, which may stream from this one.
 pub fn member_addresses(me: &MemberName, state: &ClusterState) -> Vec<MemberAddress> {
     state
         .members
@@ -28,7 +29,8 @@ fn hba_address(name: &MemberName, address: &str) -> Option<MemberAddress> {
     })
 }
 
-/// A slot for every other member with a PostgreSQL that has not vanished, moved along to where it is known to be.
+/// A slot for each other database member that has not been unreachable for too long, with the
+/// position to advance it to.
 pub fn wanted_slots(
     me: &MemberName,
     state: &ClusterState,

@@ -1,4 +1,4 @@
-//! Looks at this member once: guard, PostgreSQL, durable record. Every await has a time limit.
+//! Observes the local guard and PostgreSQL. Every await has a timeout.
 
 use cluster_core::model::Epoch;
 use cluster_core::model::PostgresStatus;
@@ -9,24 +9,24 @@ use clusterd_guard::protocol::Status;
 use crate::lease::now;
 use crate::postgres::{GuardSupervisor, Postgres, server_process};
 
-/// One look.
+/// One observation of this member.
 #[derive(Clone, Debug)]
 pub struct Observation {
-    /// What PostgreSQL is.
+    /// The state of PostgreSQL.
     pub postgres: PostgresStatus,
-    /// What the guard says.
+    /// The process set as reported by the guard.
     pub set: ProcessSet,
     /// When PostgreSQL answered, if it did.
     pub answered_at: Option<Moment>,
 }
 
-/// Looks at the guard first and at PostgreSQL afterwards: "empty" is then never older than the
-/// status it explains.
+/// Queries the guard first and PostgreSQL second, so that an empty process set can be related to
+/// the status that follows it.
 pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observation {
     let (set, process) = match guard.fresh_status().await {
         Ok(status) => (process_set(&status), server_process(&status)),
         Err(error) => {
-            tracing::warn!(%error, "the guard does not answer");
+            tracing::warn!(%error, "could not query the guard");
             (ProcessSet::default(), Err(error))
         }
     };
@@ -45,9 +45,10 @@ pub async fn observe(postgres: &Postgres, guard: &GuardSupervisor) -> Observatio
     }
 }
 
-/// The guard's status in the model's words.
+/// Converts the guard's status to the model.
 pub fn process_set(status: &Status) -> ProcessSet {
-    // Killed processes of which only memory is left are nobody: what must wait for that does so by itself.
+    // Killed processes that are only releasing memory do not count; callers that need them gone
+    // wait separately.
     let living = status.set.as_ref().filter(|set| !set.is_spent);
     let is_verified = status.empty || status.set.as_ref().is_some_and(|set| set.is_spent);
     ProcessSet {

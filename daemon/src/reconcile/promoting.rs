@@ -1,4 +1,4 @@
-//! Becoming the primary of an epoch, once: `used` durable, guard armed, promoted, prepared, told.
+//! Promotes this member, at most once per epoch, and opens the new primary to clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,27 +19,29 @@ use super::act::{Actor, Context, Done, Error, STEP, doing};
 use super::neighbours::wanted_slots;
 use super::observe::process_set;
 
-/// A server that another member takes over from starts again after this at the latest. Judgement: most hand-overs are
-/// through, and nobody misses a standby for so short a time.
+/// The longest that a former primary delays its restart while another member is promoted. Most
+/// switchovers finish within it, and a standby is not missed for so short a time.
 const TAKEOVER_PASSES: Duration = Duration::from_millis(250);
 
-/// Clients come back to the new primary first, all at once. Judgement: a few attempts of each.
+/// Time left to reconnecting clients before other work starts; enough for a few attempts each.
 const CLIENTS_FIRST: Duration = Duration::from_millis(100);
 
-/// The leader activates a new primary within this when nobody has to confirm its start, or who has to is there.
+/// The leader activates a new primary within this time if no synchronous standby is needed or one
+/// is already connected.
 const ACTIVATED_SOON: Duration = Duration::from_millis(150);
 
-/// What failed of `[bootstrap]` is tried again after this. Judgement: somebody has to correct it.
+/// Delay before retrying a failed `[bootstrap]` step, which an operator has to fix.
 const BOOTSTRAP_AGAIN: Duration = Duration::from_secs(5);
 
-/// A promotion that takes longer is given up: the epoch is used.
+/// A promotion that takes longer is aborted, and its epoch stays used.
 const PROMOTE_LIMIT: Duration = Duration::from_secs(30);
 
-/// Why a grant is given back that the operator's own program did not want.
+/// The reason for releasing a grant that the `pre_promote` callback refused.
 pub(super) const REFUSED: &str = "pre_promote refused it";
 
 impl Actor {
-    /// `used` durable, guard armed, promote; the order is the point.
+    /// The order is essential: mark the epoch as used on disk, arm the guard, and only then
+    /// promote.
     pub(super) async fn promote(
         &self,
         epoch: Epoch,
@@ -50,10 +52,10 @@ impl Actor {
         if takes_over(&self.me, &context.state, epoch) && !self.callbacks.pre_promote().await {
             return self.refuse(epoch).await;
         }
-        let used = self.durable.change(move |kept| {
-            kept.used = kept.used.max(epoch);
-            kept.promoted = epoch;
-            kept.line = kept.line.max(Some(epoch));
+        let used = self.durable.change(move |record| {
+            record.used = record.used.max(epoch);
+            record.promoted = epoch;
+            record.line = record.line.max(Some(epoch));
         });
         let newest = self.lease.newest_rule(epoch);
         let (rule, sync_names) = first_value(&context.state, epoch, newest);
@@ -63,7 +65,8 @@ impl Actor {
             ..self.inputs(&context.state)
         };
         let wanted = wanted_slots(&self.me, &context.state, &[], &BTreeMap::new());
-        // Configuring a sealed standby promotes nothing: it need not wait for the disk. It can have slots, too.
+        // Configuring a sealed standby and creating its slots promotes nothing, so neither waits
+        // for the durable write.
         let (used, armed, configured, slots, dropped) = tokio::join!(
             used,
             self.wait_until_armed(epoch, context.times.renew * 4),
@@ -73,14 +76,14 @@ impl Actor {
         );
         used?;
         armed?;
-        configured.map_err(doing("configure the promotion"))?;
+        configured.map_err(doing("configure PostgreSQL for the promotion"))?;
         if !self
             .lease
             .holder()
             .may_promote(epoch, now(), &context.times)
         {
             return self
-                .give_up(format!("the lease of epoch {epoch} is not fresh"))
+                .give_up(format!("the lease of epoch {epoch} is too old to promote"))
                 .await;
         }
         match self.postgres.promote(epoch, timeline, PROMOTE_LIMIT).await {
@@ -89,32 +92,33 @@ impl Actor {
                 if dropped.is_err()
                     && let Err(error) = self.postgres.drop_unfinished_slots().await
                 {
-                    tracing::error!(%error, "a slot whose consumer misses changes could not be dropped");
+                    tracing::error!(%error, "could not drop an incomplete logical slot; its consumer will miss changes");
                 }
                 let has_slots = slots.is_ok();
-                // Each takes as long as the other, and everybody waits for both.
-                let (ended, (done, is_told)) = tokio::join!(
+                // Run both concurrently: they take equally long, and clients wait for both.
+                let (ended, (done, is_reported)) = tokio::join!(
                     self.postgres.end_standby_sessions(),
                     self.prepare_and_tell(epoch, start, has_slots, &context.state),
                 );
                 if let Err(source) = ended {
                     return self.failed(source).await;
                 }
-                if is_told {
+                if is_reported {
                     self.open_when_activated(epoch).await;
                 }
                 Ok(done)
             }
             Ok(promotion) => {
-                self.give_up(format!("it forked at {}, not at {start}", promotion.fork))
+                self.give_up(format!("the new timeline forked at {}, expected {start}", promotion.fork))
                     .await
             }
             Err(source) => self.failed(source).await,
         }
     }
 
-    /// Not through another look: everybody waits for it. What fails here is done again by the loop, and `Promoted` is told
-    /// by it then.
+    /// Prepares the primary and proposes `Promoted` without waiting for the next iteration, because
+    /// clients are waiting. If a step fails, the loop repeats it. Also returns whether `Promoted`
+    /// was applied.
     async fn prepare_and_tell(
         &self,
         epoch: Epoch,
@@ -129,95 +133,98 @@ impl Actor {
                 Err(_) => return (Done::Plain, false),
             },
         };
-        let told = self.tell(Command::Promoted {
+        let proposal = self.tell(Command::Promoted {
             epoch,
             member: self.me.clone(),
             fork: start,
         });
-        let told = told.await;
-        if let Err(error) = &told {
-            tracing::debug!(%error, "the promotion is told again");
+        let proposal = proposal.await;
+        if let Err(error) = &proposal {
+            tracing::debug!(%error, "could not report the promotion to the Raft leader; will retry");
         }
-        (prepared, told.is_ok())
+        (prepared, proposal.is_ok())
     }
 
-    /// Nobody knows what the server is now.
+    /// Kills the server, whose state is unknown after a failed promotion.
     async fn failed(&self, source: crate::postgres::Error) -> Result<Done, Error> {
-        tracing::warn!(error = %source, "the promotion failed; the server is killed");
-        let _ = self.postgres.kill("a promotion failed").await;
+        tracing::warn!(error = %source, "promotion failed; killing PostgreSQL");
+        let _ = self.postgres.kill("the promotion failed").await;
         Err(Error::Postgres {
-            doing: "promote",
+            operation: "promote PostgreSQL",
             source,
         })
     }
 
-    /// A look in between would take as long as all the rest. What does not come soon, or fails, is left to the loop.
+    /// Admits clients as soon as the epoch is activated; going through the loop would double the
+    /// time. If activation is slow or a step fails, the loop takes over.
     async fn open_when_activated(&self, epoch: Epoch) {
         let mut applied = self.applied.clone();
         let is_activated = |applied: &Arc<AppliedState>| {
-            let reign = applied.state.granted();
-            reign.is_some_and(|reign| reign.epoch == epoch && reign.is_activated)
+            let epoch_state = applied.state.granted();
+            epoch_state.is_some_and(|epoch_state| epoch_state.epoch == epoch && epoch_state.is_activated)
         };
         let activated = applied.wait_for(is_activated);
         if !matches!(timeout(ACTIVATED_SOON, activated).await, Ok(Ok(_))) {
             return;
         }
-        // What a new cluster still needs may take long, and is an action of its own.
+        // Remaining bootstrap steps may be slow and run as a separate action.
         if !matches!(self.postgres.has_steps_left().await, Ok(false)) {
             return;
         }
         if let Err(error) = self.postgres.open_gate().await {
-            tracing::debug!(%error, "clients are let in by the next turn");
+            tracing::debug!(%error, "could not admit clients; will retry");
         }
     }
 
-    /// While another member becomes the primary, it has the processors and the disks that hosts may share: a server
-    /// that starts takes them for as long as the hand-over does.
+    /// Delays a server start while another member is being promoted. The hosts may share CPUs and
+    /// disks, and a start would compete with the whole switchover.
     pub(super) async fn let_takeover_pass(&self) {
         let mut applied = self.applied.clone();
-        let is_over = |applied: &Arc<AppliedState>| {
+        let is_activated = |applied: &Arc<AppliedState>| {
             applied
                 .state
                 .granted()
-                .is_some_and(|reign| reign.is_activated)
+                .is_some_and(|epoch_state| epoch_state.is_activated)
         };
-        let was_over = is_over(&applied.borrow());
-        let passed = timeout(TAKEOVER_PASSES, applied.wait_for(is_over)).await;
+        let was_activated = is_activated(&applied.borrow());
+        let passed = timeout(TAKEOVER_PASSES, applied.wait_for(is_activated)).await;
         let has_passed = passed.is_ok_and(|passed| passed.is_ok());
-        if has_passed && !was_over {
+        if has_passed && !was_activated {
             sleep(CLIENTS_FIRST).await;
         }
     }
 
-    /// Lets clients in, to a new cluster when it is complete.
+    /// Runs any remaining bootstrap steps, then admits clients.
     pub(super) async fn open(&self) -> Result<Done, Error> {
         if let Err(source) = self.postgres.take_first_steps().await {
-            // It would fail again at once.
+            // An immediate retry would fail again.
             sleep(BOOTSTRAP_AGAIN).await;
-            let doing = "do what [bootstrap] asks for";
-            return Err(Error::Postgres { doing, source });
+            let operation = "run the [bootstrap] steps";
+            return Err(Error::Postgres { operation, source });
         }
         let opened = self.postgres.open_gate().await;
-        opened.map_err(doing("let clients in"))?;
+        opened.map_err(doing("admit clients"))?;
         Ok(Done::Plain)
     }
 
-    /// The epoch is used up before its PostgreSQL is killed: nobody is promoted in it any more.
+    /// Marks the epoch as used before killing PostgreSQL, so that it can never be promoted in that
+    /// epoch.
     async fn refuse(&self, epoch: Epoch) -> Result<Done, Error> {
-        tracing::warn!(%epoch, "pre_promote refuses the promotion; another member may do it");
-        let used = move |kept: &mut Durable| kept.used = kept.used.max(epoch);
+        tracing::warn!(%epoch, "pre_promote refused the promotion; another member may be promoted");
+        let used = move |record: &mut Durable| record.used = record.used.max(epoch);
         self.durable.change(used).await?;
         let killed = self.postgres.kill(REFUSED).await;
         killed.map_err(doing("stop PostgreSQL"))?;
         Ok(Done::Refused(epoch))
     }
 
-    async fn give_up(&self, why: String) -> Result<Done, Error> {
-        let _ = self.postgres.kill(&why).await;
-        Err(Error::Unknown(why))
+    async fn give_up(&self, reason: String) -> Result<Done, Error> {
+        let _ = self.postgres.kill(&reason).await;
+        Err(Error::Unknown(reason))
     }
 
-    /// The lease thread arms the guard with every confirmed renewal, before it tells anybody.
+    /// Waits until the guard is armed for `epoch`. The lease thread arms it on each confirmed
+    /// renewal, before publishing the lease.
     async fn wait_until_armed(&self, epoch: Epoch, limit: Duration) -> Result<(), Error> {
         let mut lease = self.lease.watch();
         let armed = async {
@@ -235,7 +242,8 @@ impl Actor {
         })
     }
 
-    /// The first primary of a cluster makes the roles; every primary has a slot for every member.
+    /// Creates the roles on the cluster's first primary, and a slot for each member on every
+    /// primary.
     pub(super) async fn prepare(&self, epoch: Epoch, state: &ClusterState) -> Result<Done, Error> {
         if !has_roles(state, epoch) {
             self.postgres
@@ -247,19 +255,20 @@ impl Actor {
         self.postgres
             .apply_slots(&wanted)
             .await
-            .map_err(doing("make the slots"))?;
+            .map_err(doing("create the replication slots"))?;
         Ok(self.prepared(epoch, state))
     }
 
     fn prepared(&self, epoch: Epoch, state: &ClusterState) -> Done {
-        if let Some(reign) = state.granted() {
-            // Not waited for: it copies a segment. Whoever is fenced meanwhile leaves its files alone.
-            let (postgres, timeline) = (self.postgres.clone(), reign.timeline);
+        if let Some(epoch_state) = state.granted() {
+            // Copies a WAL segment, so it runs in the background. A member that is fenced meanwhile
+            // must leave its files alone.
+            let (postgres, timeline) = (self.postgres.clone(), epoch_state.timeline);
             let applied = self.applied.clone();
             tokio::spawn(async move {
                 sleep(CLIENTS_FIRST).await;
-                let still = applied.borrow().state.granted().map(|reign| reign.timeline);
-                if still == Some(timeline) {
+                let current_timeline = applied.borrow().state.granted().map(|epoch_state| epoch_state.timeline);
+                if current_timeline == Some(timeline) {
                     let _ = postgres.keep_parent(timeline).await;
                 }
             });
@@ -268,14 +277,16 @@ impl Actor {
     }
 }
 
-/// Another member was the primary before this epoch; a primary that starts again asks nobody.
+/// Whether the previous epoch had a different primary. A restart in place does not run
+/// `pre_promote`.
 fn takes_over(me: &MemberName, state: &ClusterState, epoch: Epoch) -> bool {
     let mut entries = state.ledger.entries.iter().rev();
     let before = entries.find(|entry| entry.epoch < epoch);
     before.is_some_and(|entry| entry.member != *me)
 }
 
-/// An earlier primary made them. Not "the first epoch": that one may have been lost before it did.
+/// Whether an earlier primary was promoted and so created the roles. The first epoch may have been
+/// lost before that.
 fn has_roles(state: &ClusterState, epoch: Epoch) -> bool {
     let mut entries = state.ledger.entries.iter();
     entries.any(|entry| entry.epoch < epoch && entry.fork.is_some())

@@ -1,6 +1,6 @@
-//! Following the primary's line: attached as it is, rewound, or cloned anew.
+//! Makes this member a standby of the primary: by attaching as it is, by a rewind or by a clone.
 //!
-//! Holds no rule; `cluster_core::decide::rejoin` says which of them is wanted.
+//! `cluster_core::decide::rejoin` chooses the method.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::copying::Maker;
 
 /// How long a rewound server may take to reach consistency.
 const REWOUND_START_LIMIT: Duration = Duration::from_secs(3600);
-/// The source of a rewind has its first checkpoint by then.
+/// Timeout for the rewind source to complete its first checkpoint.
 const SOURCE_CHECKPOINT_LIMIT: Duration = Duration::from_secs(120);
 
 impl Actor {
@@ -48,7 +48,7 @@ impl Actor {
             .durable
             .get()
             .incarnation
-            // A clone has none yet; the name it streams the copy under is in no rule.
+            // A clone has no incarnation yet; the name that it streams under is in no sync quorum.
             .unwrap_or(Incarnation(0));
         Ok(Upstream {
             member: to.clone(),
@@ -71,10 +71,10 @@ impl Actor {
     ) -> Result<Done, Error> {
         let mut upstream = self.upstream(to, epoch, &context.state)?;
         upstream.only_named = from == WalFrom::Archive;
-        let is_of_two = context.state.settings.standby_cluster.is_some();
+        let is_standby_cluster = context.state.settings.standby_cluster.is_some();
         let followed = self.fetch_followed(to).await;
-        if is_of_two && !self.leads_to(&upstream, followed.is_some()).await? {
-            tracing::warn!(%to, "the WAL here does not lead to where that one is: a new copy is needed");
+        if is_standby_cluster && !self.leads_to(&upstream, followed.is_some()).await? {
+            tracing::warn!(%to, "the local WAL has diverged from the upstream; a new clone is needed");
             self.stop_receiving().await?;
             return Ok(Done::NeedsRewind);
         }
@@ -83,18 +83,18 @@ impl Actor {
             WalFrom::Primary => None,
             WalFrom::Both | WalFrom::Archive => Some(self.fetch_command(&context.state)?),
         };
-        // Following e is a promise too: nothing older is ever acknowledged again.
-        let kept = self
+        // Following an epoch is also a promise never to acknowledge WAL of an older one.
+        let record = self
             .durable
-            .change(move |kept| {
-                kept.min_epoch = kept.min_epoch.max(epoch);
-                kept.promoted = Epoch::NONE;
-                kept.line = kept.line.max(Some(epoch));
+            .change(move |record| {
+                record.min_epoch = record.min_epoch.max(epoch);
+                record.promoted = Epoch::NONE;
+                record.line = record.line.max(Some(epoch));
             })
             .await?;
-        if kept.min_epoch > epoch {
+        if record.min_epoch > epoch {
             return Err(Error::Unknown(format!(
-                "a newer epoch than {epoch} was promised"
+                "this member has already promised an epoch newer than {epoch}"
             )));
         }
         let changes_archive = self.postgres.inputs().restore_command != restore_command;
@@ -114,55 +114,60 @@ impl Actor {
         Ok(Done::Plain)
     }
 
-    /// In a standby cluster no ledger says it. An upstream that does not answer is attached to all the same where there is
-    /// an archive to go on with; one that a standby is attached to already has not got what it needs.
+    /// Whether the local WAL is on the upstream's timeline history. A standby cluster has no
+    /// ledger, so the upstream is asked. An unreachable upstream is accepted if there is an archive
+    /// to continue from. If the standby is already attached, the upstream lacks the WAL that it
+    /// needs.
     async fn leads_to(&self, upstream: &Upstream, has_archive: bool) -> Result<bool, Error> {
         let is_attached = self.postgres.inputs().upstream.as_ref() == Some(upstream);
-        let asked = self.postgres.is_on_line_of(upstream).await;
-        let asked = asked.map_err(doing("compare timelines with the upstream"));
-        match asked {
+        let result = self.postgres.is_on_line_of(upstream).await;
+        let result = result.map_err(doing("compare timelines with the upstream"));
+        match result {
             Err(error) if has_archive && !is_attached => {
                 let why = crate::telemetry::chain(&error);
-                tracing::warn!(why, "goes on with what the other cluster has archived");
+                tracing::warn!(why, "could not compare timelines with the upstream; continuing from its WAL archive");
                 Ok(true)
             }
             Ok(true) if has_archive && is_attached => Err(Error::Unknown(
-                "the other cluster's primary answers, and neither it nor the archive has more for this one yet".to_owned(),
+                "the upstream cluster's primary is reachable, but neither it nor its archive \
+                 has the next WAL yet".to_owned(),
             )),
-            asked => asked,
+            result => result,
         }
     }
 
-    /// `restore_command` of whoever follows the other cluster's primary: on along the newest timeline of its archive.
+    /// The `restore_command` of a standby leader, which follows the latest timeline in the upstream
+    /// cluster's archive.
     async fn fetch_followed(&self, to: &MemberName) -> Option<String> {
-        let begin = self.postgres.options().fetch_followed.as_ref();
-        let begin = begin.filter(|_| to.as_str() == standby_cluster::REMOTE)?;
+        let prefix = self.postgres.options().fetch_followed.as_ref();
+        let prefix = prefix.filter(|_| to.as_str() == standby_cluster::REMOTE)?;
         let control = self.postgres.control_data().await.ok()?;
         let (database, timeline) = (control.system_identifier, control.checkpoint_timeline);
         Some(format!(
-            "{begin} --database {database} --timeline {timeline} --newest --standby %f \"%p\""
+            "{prefix} --database {database} --timeline {timeline} --newest --standby %f \"%p\""
         ))
     }
 
     /// `restore_command` of a standby that follows the primary of `state`.
     fn fetch_command(&self, state: &ClusterState) -> Result<String, Error> {
         let unknown =
-            || Error::Unknown("what the archive is to be asked for is not known".to_owned());
+            || Error::Unknown("could not build restore_command: the timeline, system identifier or archive is \
+             unknown".to_owned());
         let timeline = state.followable().ok_or_else(unknown)?.timeline;
         if let Some(external) = &self.postgres.options().external_restore_command {
             return Ok(format!("{external} --timeline {timeline} %f \"%p\""));
         }
-        let begin = self.postgres.options().fetch_command.as_ref();
-        let (begin, database) = begin.zip(state.system_identifier).ok_or_else(unknown)?;
+        let prefix = self.postgres.options().fetch_command.as_ref();
+        let (prefix, database) = prefix.zip(state.system_identifier).ok_or_else(unknown)?;
         Ok(format!(
-            "{begin} --database {database} --timeline {timeline} --standby %f \"%p\""
+            "{prefix} --database {database} --timeline {timeline} --standby %f \"%p\""
         ))
     }
 
-    /// No WAL comes from anywhere any more.
+    /// Stops receiving WAL from both streaming and the archive.
     pub(super) async fn detach(&self) -> Result<Done, Error> {
-        // A startup process that asks the archive does so for one timeline after the other before it reads a new
-        // configuration: only a new server is sure to have read it.
+        // A startup process that uses the archive tries every timeline before it reloads its
+        // configuration; only a restart guarantees that it has stopped.
         if self.postgres.inputs().restore_command.is_some() {
             self.stop_receiving().await?;
             return Ok(Done::Plain);
@@ -194,37 +199,42 @@ impl Actor {
         let timeline = control
             .min_recovery_timeline
             .unwrap_or(control.checkpoint_timeline);
-        let reign = context.state.followable();
-        let target = reign.map(|reign| reign.timeline).unwrap_or(timeline);
+        let epoch_state = context.state.followable();
+        let target = epoch_state.map(|epoch_state| epoch_state.timeline).unwrap_or(timeline);
         let fork = match context
             .state
             .ledger
             .relation(timeline, control.min_recovery_end, target)
         {
             cluster_core::model::ledger::Relation::Diverged { fork } => fork,
-            _ => return Err(Error::Unknown("it has not diverged".to_owned())),
+            _ => return Err(Error::Unknown("the data directory has not diverged, so no rewind is needed".to_owned())),
         };
         let left = context.state.ledger.left_behind(timeline, target, fork);
         match self.postgres.rewind(&upstream, &left, fork).await {
             Ok(outcome) => {
-                tracing::info!(?outcome, "rewound");
+                let saved_in = outcome.divergent_wal.as_ref();
+                tracing::info!(
+                    divergent_wal = saved_in.map(|path| path.display().to_string()),
+                    saved_bytes = outcome.saved_bytes,
+                    "rewound the data directory"
+                );
                 self.new_incarnation().await?;
                 self.start_rewound(from, epoch, context).await?;
                 Ok(Done::Rejoined { request: None })
             }
             Err(postgres::Error::NeedsClone { why }) => {
-                tracing::warn!(why, "a rewind is not possible");
+                tracing::warn!(why, "pg_rewind is not possible; a clone is needed");
                 Ok(Done::RewindImpossible)
             }
             Err(source) => Err(Error::Postgres {
-                doing: "rewind",
+                operation: "rewind",
                 source,
             }),
         }
     }
 
-    /// The first start after a rewind has the upstream at once: the directory is consistent only at a
-    /// position whose WAL lies at the source alone. pg_rewind itself has put it on that line.
+    /// Starts a rewound server with its upstream already configured: it becomes consistent only
+    /// with WAL that the source alone has. `pg_rewind` has already put it on the source's timeline.
     async fn start_rewound(
         &self,
         from: &MemberName,
@@ -241,16 +251,16 @@ impl Actor {
             .await
             .map_err(doing("start PostgreSQL"))?;
         let mut applied = self.applied.clone();
-        let is_over = applied.wait_for(|applied| {
-            let reign = applied.state.granted();
-            reign.is_none_or(|reign| reign.epoch != epoch)
+        let epoch_ended = applied.wait_for(|applied| {
+            let epoch_state = applied.state.granted();
+            epoch_state.is_none_or(|epoch_state| epoch_state.epoch != epoch)
         });
         tokio::select! {
             answers = self.postgres.wait_answering(REWOUND_START_LIMIT) => {
                 answers.map_err(doing("wait for the rewound server"))?;
             }
-            _ = is_over => {
-                return Err(Error::Unknown(format!("epoch {epoch} is over")));
+            _ = epoch_ended => {
+                return Err(Error::Unknown(format!("epoch {epoch} has ended")));
             }
         }
         self.attach(from, epoch, WalFrom::Primary, context)
@@ -258,7 +268,7 @@ impl Actor {
             .map(drop)
     }
 
-    /// Until the source says that it has completed a checkpoint in this epoch.
+    /// Waits until the source reports a completed checkpoint in this epoch.
     async fn wait_for_checkpoint(&self, from: &MemberName, epoch: Epoch) -> Result<(), Error> {
         let mut merged = self.merged.clone();
         let limit = SOURCE_CHECKPOINT_LIMIT;
@@ -269,15 +279,16 @@ impl Actor {
         });
         match timeout(limit, seen).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_closed)) => Err(Error::Unknown("this daemon is stopping".to_owned())),
+            Ok(Err(_closed)) => Err(Error::Unknown("clusterd is shutting down".to_owned())),
             Err(_elapsed) => Err(Error::TimedOut {
-                what: "the checkpoint of the source",
+                what: "the checkpoint on the rewind source",
                 limit,
             }),
         }
     }
 
-    /// A copy, unless it is given up before it is there: then what made it is ended, and the old data goes on.
+    /// Runs a clone unless it is cancelled first, in which case its tools are stopped and the old
+    /// data stays in use.
     pub(super) async fn clone_unless_given_up(
         &self,
         action: &Action,
@@ -299,9 +310,9 @@ impl Actor {
             cloned = cloning => return cloned,
             why = given_up => why,
         };
-        tracing::warn!(why, "gives up a copy that was being made");
+        tracing::warn!(why, "cancelling the clone in progress");
         let ended = self.postgres.cancel_tools().await;
-        ended.map_err(doing("end what makes the copy"))?;
+        ended.map_err(doing("stop the clone"))?;
         Ok(Done::Plain)
     }
 
@@ -318,14 +329,14 @@ impl Actor {
             true => self.followed.as_deref(),
             false => self.repository.as_deref(),
         };
-        let of_repository = Maker::Repository(repository);
+        let from_repository = Maker::Repository(repository);
         if let Some(request) = request.as_ref().filter(|_| source == Source::Backup) {
             return match self
-                .copy_beside(of_repository, epoch, Some(request), &context)
+                .copy_beside(from_repository, epoch, Some(request), &context)
                 .await?
             {
                 Ok(done) => Ok(done),
-                // It would fail again.
+                // A retry would fail again, so end the request.
                 Err(why) => {
                     let outcome = RequestOutcome::Failed { why };
                     let id = request.clone();
@@ -336,7 +347,7 @@ impl Actor {
         if (self.prefers_repository || context.clone_is_exhausted && repository.is_some())
             && source == Source::Any
             && let Ok(done) = self
-                .copy_beside(of_repository, epoch, request.as_ref(), &context)
+                .copy_beside(from_repository, epoch, request.as_ref(), &context)
                 .await?
         {
             return Ok(done);
@@ -363,13 +374,13 @@ impl Actor {
             .apply_config(&inputs)
             .await
             .map_err(doing("write the configuration"))?;
-        let reign = context.state.reign.as_ref();
-        let follows_another = context.state.settings.standby_cluster.is_some();
-        let reign = reign.filter(|reign| reign.epoch == epoch && !follows_another);
-        let wanted = context.state.system_identifier.zip(reign);
-        let wanted = wanted.map(|(database, reign)| CopyOf {
+        let epoch_state = context.state.reign.as_ref();
+        let is_standby_cluster = context.state.settings.standby_cluster.is_some();
+        let epoch_state = epoch_state.filter(|epoch_state| epoch_state.epoch == epoch && !is_standby_cluster);
+        let wanted = context.state.system_identifier.zip(epoch_state);
+        let wanted = wanted.map(|(database, epoch_state)| CopyOf {
             database,
-            timeline: reign.timeline,
+            timeline: epoch_state.timeline,
         });
         let cloned = match in_place {
             None => {
@@ -384,10 +395,11 @@ impl Actor {
                     .map_err(doing("clone in place"))?;
                 tracing::warn!(
                     needs_bytes,
-                    "the old copy is removed before the new one is made"
+                    "not enough disk space for two copies; removing the old data directory \
+                     before cloning"
                 );
                 self.durable
-                    .change(|kept| kept.marker = Some(Marker::Clone))
+                    .change(|record| record.marker = Some(Marker::Clone))
                     .await?;
                 let postgres = &self.postgres;
                 postgres
@@ -400,23 +412,24 @@ impl Actor {
             && repository.is_some()
             && source == Source::Any
         {
-            tracing::warn!(why, "its repository is asked for a copy");
+            tracing::warn!(why, "the upstream is unreachable; cloning from its backup repository");
             if let Ok(done) = self
-                .copy_beside(of_repository, epoch, request.as_ref(), &context)
+                .copy_beside(from_repository, epoch, request.as_ref(), &context)
                 .await?
             {
                 return Ok(done);
             }
         }
         cloned.map_err(doing("clone"))?;
-        // Not before: until the copy is in place the old data goes on following whom it follows.
+        // Only now: until the copy is in place, the old data directory still follows its previous
+        // upstream.
         self.may_hold(epoch).await?;
         self.new_incarnation().await?;
         Ok(Done::Rejoined { request })
     }
 }
 
-/// What a copy may be made of, as whoever asked for it said.
+/// The clone source that the operator requested.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
     Any,
@@ -437,7 +450,8 @@ fn source_of(state: &ClusterState, request: Option<&RequestId>) -> Source {
     }
 }
 
-/// That a clone does not fit is something to remember, not to try again at once.
+/// Turns a lack of disk space into an outcome, so that the loop records it instead of retrying
+/// immediately.
 pub(super) fn no_room(cloned: Result<Done, Error>, even_in_place: bool) -> Result<Done, Error> {
     match cloned {
         Err(Error::Postgres {
@@ -456,7 +470,7 @@ pub(super) fn no_room(cloned: Result<Done, Error>, even_in_place: bool) -> Resul
     }
 }
 
-/// The primary of the cluster that this one is a standby of.
+/// The upstream primary of a standby cluster.
 fn remote_primary(remote: &RemotePrimary, epoch: Epoch) -> Upstream {
     Upstream {
         member: RemotePrimary::name(),

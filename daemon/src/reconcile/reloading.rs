@@ -1,4 +1,4 @@
-//! `reload`: the member's files, and PostgreSQL's configuration made of them.
+//! The `reload` request: rereads the member's files and regenerates PostgreSQL's configuration.
 
 use cluster_core::change::Command;
 use cluster_core::model::settings::Role;
@@ -11,7 +11,8 @@ use super::neighbours::member_addresses;
 use super::parameters;
 
 impl Actor {
-    /// A file that has changed since this process began is for the next one, which finds the request still open.
+    /// If a file has changed since startup, the daemon re-executes itself and the new process
+    /// completes the still open request.
     pub(super) async fn reload(
         &self,
         request: RequestId,
@@ -27,7 +28,7 @@ impl Actor {
             return self.tell(Command::End { id, outcome }).await;
         }
         let granted = context.state.granted();
-        let role = match granted.is_some_and(|reign| reign.holder == self.me) {
+        let role = match granted.is_some_and(|epoch_state| epoch_state.holder == self.me) {
             true => Role::Primary,
             false => Role::Standby,
         };

@@ -1,4 +1,4 @@
-//! What clones have replaced is removed once the new copy is in sync, and not before [D10].
+//! Removes a data directory that a clone has replaced, but only once the clone is in sync.
 
 use std::time::Duration;
 
@@ -11,25 +11,27 @@ use crate::coalesced::interval;
 use super::probes::Chores;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// The new copy is proven when it has streamed without a break for so long. Judgement: one that only connects does not.
+/// How long the clone must stream without interruption. One that merely connects does not last this
+/// long.
 const PROVEN_AFTER: Duration = Duration::from_secs(10);
-/// In sync: it has all but this of what its upstream has. Unit: bytes, one WAL segment.
+/// A standby is in sync if it lags its upstream by fewer bytes than this: one WAL segment.
 const IN_SYNC: u64 = 16 << 20;
 
 impl Chores {
     pub(super) async fn discard_replaced(self) {
         let mut tick = interval(LOOK_EVERY);
-        // Since when, and of which copy: while one is made the old server goes on streaming.
-        let mut good = None;
+        // Since when which copy has been in sync. The old server keeps streaming while a clone is
+        // made.
+        let mut in_sync_since = None;
         let mut is_clean = false;
         loop {
             tick.tick().await;
             let copy = self.postgres.swaps();
-            if !self.is_in_sync() || good.is_some_and(|(_, of)| of != copy) {
-                (good, is_clean) = (None, false);
+            if !self.is_in_sync() || in_sync_since.is_some_and(|(_, of)| of != copy) {
+                (in_sync_since, is_clean) = (None, false);
                 continue;
             }
-            let (since, _) = *good.get_or_insert_with(|| (Instant::now(), copy));
+            let (since, _) = *in_sync_since.get_or_insert_with(|| (Instant::now(), copy));
             if is_clean || since.elapsed() < PROVEN_AFTER {
                 continue;
             }
@@ -38,24 +40,24 @@ impl Chores {
                 continue;
             }
             match self.postgres.discard_old(copy).await {
-                Ok(any) => {
+                Ok(has_removed) => {
                     is_clean = true;
-                    if any {
-                        tracing::info!("the new copy is in sync; the one it replaced is removed");
+                    if has_removed {
+                        tracing::info!("the clone is in sync; removed the data directory that it replaced");
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a replaced copy could not be removed");
-                    good = None;
+                    tracing::warn!(%error, "could not remove a replaced data directory");
+                    in_sync_since = None;
                 }
             }
         }
     }
 
-    /// While a restore can be undone nothing is given up.
+    /// Always false while a restore can be undone, so that nothing is removed.
     fn is_in_sync(&self) -> bool {
         let state = &self.state.borrow().state;
-        if state.restore.as_ref().is_some_and(|it| it.is_open()) {
+        if state.restore.as_ref().is_some_and(|restore| restore.is_open()) {
             return false;
         }
         match &*self.seen.borrow() {
@@ -67,6 +69,6 @@ impl Chores {
 }
 
 fn streams(standby: &Standby) -> bool {
-    let receiver = standby.receiver.as_ref().filter(|it| it.is_streaming);
-    receiver.is_some_and(|it| it.flushed.bytes_behind(it.latest_end) < IN_SYNC)
+    let receiver = standby.receiver.as_ref().filter(|receiver| receiver.is_streaming);
+    receiver.is_some_and(|receiver| receiver.flushed.bytes_behind(receiver.latest_end) < IN_SYNC)
 }

@@ -1,4 +1,4 @@
-//! The reports of all members as the leader holds them, and the merged view it sends back.
+//! The latest report from each member, from which the leader builds the merged view.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 
 use crate::lease::now;
 
-/// Newest report of every member heard by this process. Kept also while it does not lead: a stale
-/// report of a lost primary says how far it had come.
+/// The latest report that this process has received from each member. Kept after losing leadership,
+/// because a lost primary's stale report still shows its last position.
 #[derive(Default)]
 pub struct Reports {
     heard: Mutex<BTreeMap<MemberName, (MemberReport, Moment)>>,
@@ -20,14 +20,14 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// Takes one report; wakes the cluster loop when something it decides on has changed.
+    /// Stores a report, and wakes the leader loop if it has changed significantly.
     pub fn take(&self, report: MemberReport) {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_news = heard
+        let mut latest = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_news = latest
             .get(&report.member)
             .is_none_or(|(before, _)| is_news(before, &report));
-        heard.insert(report.member.clone(), (report, now()));
-        drop(heard);
+        latest.insert(report.member.clone(), (report, now()));
+        drop(latest);
         if is_news {
             self.news.notify_one();
         }
@@ -36,8 +36,8 @@ impl Reports {
     /// Every report with its age.
     pub fn seen(&self) -> BTreeMap<MemberName, Seen> {
         let now = now();
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard
+        let latest = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        latest
             .iter()
             .map(|(name, (report, at))| {
                 (
@@ -51,7 +51,7 @@ impl Reports {
             .collect()
     }
 
-    /// Resolves when a report brought news.
+    /// Resolves when a report has changed significantly.
     pub async fn news(&self) {
         self.news.notified().await;
     }

@@ -1,14 +1,15 @@
-//! A member's data directory while the whole cluster is restored: moved aside, replaced by the copy, or put back.
+//! Swaps this member's data directory during a cluster-wide restore, and back if the restore is
+//! undone.
 //!
-//! Holds no rule; `cluster_core::decide::restore` says which of them is wanted. What has ended is durable before the next
-//! step begins, so that a daemon that dies between any two goes on.
+//! `cluster_core::decide::restore` chooses the step. Each step is recorded durably before the next
+//! begins, so the daemon can resume after a crash.
 
 use cluster_core::model::view::{Aside, Marker};
 use cluster_core::model::{ClusterState, Epoch, Incarnation, RequestId};
 
 use super::act::{Actor, Done, Error, STOP_BUDGET, doing};
 
-/// The data directory is another one now.
+/// The outcome of any step that replaces the data directory.
 const ANOTHER: Done = Done::Rejoined { request: None };
 
 impl Actor {
@@ -21,39 +22,39 @@ impl Actor {
     pub(super) async fn set_aside(&self, restore: RequestId) -> Result<Done, Error> {
         self.stop_for_swap().await?;
         let moved = self.postgres.set_aside().await;
-        let was_unfinished = moved.map_err(doing("move the data directory aside"))?;
+        let was_unfinished = moved.map_err(doing("move the pre-restore data directory away"))?;
         self.durable
-            .change(move |kept| {
-                let marker = kept.marker.take();
-                kept.aside = Some(Aside {
+            .change(move |record| {
+                let marker = record.marker.take();
+                record.aside = Some(Aside {
                     restore,
-                    incarnation: kept.incarnation.take(),
-                    promoted: kept.promoted,
-                    line: kept.line,
+                    incarnation: record.incarnation.take(),
+                    promoted: record.promoted,
+                    line: record.line,
                     marker: marker.or(was_unfinished.then_some(Marker::Clone)),
                     is_returning: false,
                 });
-                kept.promoted = Epoch::NONE;
+                record.promoted = Epoch::NONE;
             })
             .await?;
         let forgotten = self.postgres.forget_unfinished();
-        forgotten.map_err(doing("forget what was interrupted"))?;
+        forgotten.map_err(doing("clear the marker of an interrupted operation"))?;
         Ok(ANOTHER)
     }
 
     pub(super) async fn take_restored(
         &self,
-        life: Incarnation,
+        incarnation: Incarnation,
         state: &ClusterState,
     ) -> Result<Done, Error> {
         let taken = self.postgres.take_restored().await;
-        taken.map_err(doing("take the restored copy"))?;
+        taken.map_err(doing("move the restored data directory into place"))?;
         let after = state.trunk.as_ref().map(|trunk| trunk.after);
         self.durable
-            .change(move |kept| {
-                kept.incarnation = Some(life);
-                kept.marker = None;
-                kept.line = kept.line.max(after);
+            .change(move |record| {
+                record.incarnation = Some(incarnation);
+                record.marker = None;
+                record.line = record.line.max(after);
             })
             .await?;
         Ok(ANOTHER)
@@ -66,25 +67,25 @@ impl Actor {
         if !aside.is_returning {
             self.stop_for_swap().await?;
             let cleared = self.postgres.clear_for_return().await;
-            cleared.map_err(doing("move the restored data away"))?;
+            cleared.map_err(doing("move the restored data directory away"))?;
             self.durable
-                .change(|kept| {
-                    kept.incarnation = None;
-                    if let Some(aside) = &mut kept.aside {
+                .change(|record| {
+                    record.incarnation = None;
+                    if let Some(aside) = &mut record.aside {
                         aside.is_returning = true;
                     }
                 })
                 .await?;
         }
         let returned = self.postgres.take_back(aside.marker.is_some()).await;
-        returned.map_err(doing("put back what was moved aside"))?;
+        returned.map_err(doing("move the pre-restore data directory back"))?;
         self.durable
-            .change(move |kept| {
-                kept.incarnation = aside.incarnation;
-                kept.promoted = aside.promoted;
-                kept.line = aside.line;
-                kept.marker = aside.marker;
-                kept.aside = None;
+            .change(move |record| {
+                record.incarnation = aside.incarnation;
+                record.promoted = aside.promoted;
+                record.line = aside.line;
+                record.marker = aside.marker;
+                record.aside = None;
             })
             .await?;
         self.postgres.remove_doomed();
@@ -93,8 +94,8 @@ impl Actor {
 
     pub(super) async fn drop_aside(&self) -> Result<Done, Error> {
         let dropped = self.postgres.drop_aside().await;
-        dropped.map_err(doing("remove what was moved aside"))?;
-        self.durable.change(|kept| kept.aside = None).await?;
+        dropped.map_err(doing("remove the pre-restore data directory"))?;
+        self.durable.change(|record| record.aside = None).await?;
         Ok(Done::Plain)
     }
 }

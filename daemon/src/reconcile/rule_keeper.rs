@@ -1,7 +1,7 @@
-//! Brings the rule that Raft holds into force on a running primary: one step of `rule_step` after the
-//! other, beside the member's loop, because no long action may hold up commits that wait.
+//! Applies the sync quorum committed in Raft to the running primary, one `rule_step` at a time.
 //!
-//! Decides nothing and tells nobody itself: what it has proven goes into the member's next report.
+//! It runs next to the member loop, so that a long action cannot delay waiting commits. It makes no
+//! decisions and sends nothing; what it has verified goes into the member's next report.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,61 +22,63 @@ use crate::raft::ClusterStore;
 use super::durable::DurableRecord;
 use super::probes::Findings;
 
-/// A look this often while a change is under way.
+/// Interval while a change is in progress.
 const BRISK: Duration = Duration::from_millis(8);
-/// The same when there is nothing to do; every report of the loop brings one anyway.
+/// Interval when idle; each report of the member loop also triggers an iteration.
 const CALM: Duration = Duration::from_secs(1);
-/// After a step that failed.
+/// Delay after a failed step.
 const AFTER_FAILURE: Duration = Duration::from_millis(100);
-/// How long a commit may take to be seen waiting.
+/// Timeout for the canary commit to be seen waiting.
 const CANARY_LIMIT: Duration = Duration::from_secs(1);
-/// Walsenders take a new value by themselves within this; then they are ended, and come back with it.
+/// WAL senders normally reload within this time. Slower ones are terminated and reconnect with the
+/// new value.
 const TAKE_LIMIT: Duration = Duration::from_millis(300);
-/// A renewal is asked for out of turn at most this often.
+/// Minimum interval between extra lease renewals.
 const RENEW_EVERY: Duration = Duration::from_millis(50);
-/// A walsender that has not ended this long after the rule was set will not: a rule that can never be
-/// proven holds up the next one, so the server is given up for a new epoch.
+/// A WAL sender that outlives a change by this long will never exit. A quorum that cannot be
+/// verified blocks the next change, so the server is killed and a new epoch begins.
 const END_LIMIT: Duration = Duration::from_secs(5);
-/// Longer than two looks of the member's loop when nothing happens.
+/// How long a WAL sender must look foreign before it is terminated; longer than two idle iterations
+/// of the member loop.
 const SUSPECTED_FOR: Duration = Duration::from_millis(500);
-/// A new primary's clients come back all at once, and asking it takes a session of its own. Where no commit waits for a rule
-/// this can wait for them.
+/// Delay before querying a new primary when no commit waits for a quorum, so that the query does
+/// not compete with reconnecting clients.
 const CLIENTS_FIRST: Duration = Duration::from_millis(300);
-/// Commits that let a standby prove itself are this far apart.
+/// Interval between the commits that let a standby show that it is streaming.
 const NUDGE_EVERY: Duration = Duration::from_millis(100);
 
-/// What is known of the rule on one server process.
+/// The state of the sync quorum on one server process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// The epoch it serves.
+    /// The epoch that the server serves.
     pub epoch: Epoch,
-    /// When its postmaster started, Unix milliseconds.
+    /// Start time of its postmaster, in Unix milliseconds.
     pub started_unix_ms: u64,
-    /// The newest rule it was ever given, as it says itself.
+    /// The latest quorum that the server was configured with, as read back from it.
     pub given: RuleId,
-    /// The newest rule proven in force.
+    /// The latest quorum verified to be in effect.
     pub proven: Option<Proven>,
 }
 
-/// The task's parts.
+/// The task that applies the sync quorum.
 pub struct RuleKeeper {
-    /// The server.
+    /// The local PostgreSQL.
     pub postgres: Postgres,
-    /// The durable record: under which epoch the server was promoted.
+    /// The durable record, which holds the epoch in which the server was promoted.
     pub durable: DurableRecord,
-    /// The lease, and the newest rule that its renewals name.
+    /// The lease, whose renewals carry the id of the latest quorum.
     pub lease: LeaseKeeper,
-    /// The truth.
+    /// The replicated cluster state.
     pub store: ClusterStore,
     /// The member loop's reports.
     pub report: watch::Receiver<Option<MemberReport>>,
-    /// Where ended strangers are counted.
+    /// Counts terminated foreign WAL senders.
     pub findings: Arc<Findings>,
-    /// What was proven.
+    /// Publishes what has been verified.
     pub kept: watch::Sender<Kept>,
 }
 
-/// What lives as long as one server process.
+/// State tied to one server process.
 struct Memory {
     kept: Kept,
     reloaded_unix_ms: Option<u64>,
@@ -85,7 +87,7 @@ struct Memory {
     ended_at: Instant,
     nudged_at: Instant,
     asked_at: Option<Instant>,
-    /// Walsenders taken for strangers, and since when.
+    /// WAL senders suspected of being foreign, and since when.
     suspects: Vec<i32>,
     suspected_at: Instant,
     /// The last step that was logged.
@@ -93,7 +95,7 @@ struct Memory {
 }
 
 impl RuleKeeper {
-    /// Runs until `shutdown`; the rule in force stays in force.
+    /// Runs until `shutdown`; the current quorum stays in effect afterwards.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
         let mut memory: Option<Memory> = None;
         let mut state = self.store.watch();
@@ -108,25 +110,25 @@ impl RuleKeeper {
                 _ = rule.changed() => {}
                 () = sleep_until(next) => {}
             }
-            let pace = match self.turn(&mut memory).await {
-                Ok(pace) => {
+            let delay = match self.turn(&mut memory).await {
+                Ok(delay) => {
                     failure.clear();
-                    pace
+                    delay
                 }
                 Err(error) => {
-                    // Commits may be waiting for this step: told, and once.
+                    // Commits may be waiting for this step, so log the failure, but only once.
                     let text = crate::telemetry::chain(&error);
                     if failure != text {
                         tracing::warn!(
                             error = text,
-                            "a step of a rule change failed; it is tried again"
+                            "could not change the synchronous standbys; will retry"
                         );
                     }
                     failure = text;
                     AFTER_FAILURE
                 }
             };
-            next = Instant::now() + pace;
+            next = Instant::now() + delay;
         }
     }
 
@@ -136,43 +138,43 @@ impl RuleKeeper {
             return Ok(CALM);
         };
         let epoch = self.durable.get().promoted;
-        let known = match memory {
-            Some(known) if known.is_of(epoch, &primary) => known,
+        let server = match memory {
+            Some(server) if server.is_of(epoch, &primary) => server,
             Some(_) | None => memory.insert(self.begin(epoch, &primary).await?),
         };
-        self.nudge_for_proof(known, &report).await;
+        self.nudge_for_proof(server, &report).await;
         if mutants::is_on(Mutant::DegradesAlone) && all_are_late(&report) {
             let alone = self
                 .postgres
                 .edit_config(|inputs| inputs.sync_names.clear());
             return alone.await.map(|()| AFTER_FAILURE);
         }
-        let step = self.step(known, &primary);
+        let step = self.step(server, &primary);
         if step == SetterStep::AwaitRenewal {
-            return Ok(self.ask_for_renewal(known));
+            return Ok(self.ask_for_renewal(server));
         }
-        if is_settled(known, &step) {
-            self.publish(known);
+        if is_settled(server, &step) {
+            self.publish(server);
             return Ok(CALM);
         }
-        // What is changed is changed by what is so now, not by the loop's last look.
+        // Base any change on a fresh query, not on the member loop's last observation.
         let Some(primary) = self.postgres.query_primary().await else {
             return Ok(AFTER_FAILURE);
         };
-        if !known.is_of(epoch, &primary) {
+        if !server.is_of(epoch, &primary) {
             return Ok(Duration::ZERO);
         }
-        let step = self.step(known, &primary);
-        let pace = self.take(known, step, &primary).await;
-        self.publish(known);
-        pace
+        let step = self.step(server, &primary);
+        let delay = self.take(server, step, &primary).await;
+        self.publish(server);
+        delay
     }
 
-    /// The loop's last look, while PostgreSQL is a primary here.
+    /// The member loop's latest report, if PostgreSQL is a primary.
     fn looked(&mut self) -> Option<(MemberReport, Primary)> {
         let report = self.report.borrow_and_update().clone()?;
         match &report.postgres {
-            // Without SQL the walsenders are unknown, and the rule in force stays.
+            // Without SQL the WAL senders are unknown, so the current quorum stays in effect.
             PostgresStatus::Primary(primary) if self.postgres.sql_refusal().is_none() => {
                 let primary = primary.clone();
                 Some((report, primary))
@@ -187,7 +189,7 @@ impl RuleKeeper {
         }
     }
 
-    /// A server process met for the first time, by this daemon at least: it says what it was given.
+    /// Starts tracking a server process that is new to this daemon, by reading back its quorum.
     async fn begin(&self, epoch: Epoch, primary: &Primary) -> Result<Memory, postgres::Error> {
         if !self.is_waited_for() {
             sleep(CLIENTS_FIRST).await;
@@ -212,89 +214,91 @@ impl RuleKeeper {
         })
     }
 
-    /// Whether commits wait for anybody, or may soon.
+    /// Whether commits wait for a standby, or may do so soon.
     fn is_waited_for(&self) -> bool {
         let applied = self.store.state();
         let state = &applied.state;
         state.settings.mode != Mode::Async || state.live_rules.iter().any(|rule| rule.k > 0)
     }
 
-    fn step(&self, known: &Memory, primary: &Primary) -> SetterStep {
+    fn step(&self, server: &Memory, primary: &Primary) -> SetterStep {
         let applied = self.store.state();
         rule_step(&SetterView {
             state: &applied.state,
-            epoch: known.kept.epoch,
-            confirmed_newest: self.lease.newest_rule(known.kept.epoch),
+            epoch: server.kept.epoch,
+            confirmed_newest: self.lease.newest_rule(server.kept.epoch),
             primary,
-            given: known.kept.given,
-            reloaded_unix_ms: known.reloaded_unix_ms,
-            canary_waited: known.canary_waited,
+            given: server.kept.given,
+            reloaded_unix_ms: server.reloaded_unix_ms,
+            canary_waited: server.canary_waited,
         })
     }
 
     async fn take(
         &self,
-        known: &mut Memory,
+        server: &mut Memory,
         step: SetterStep,
         primary: &Primary,
     ) -> Result<Duration, postgres::Error> {
-        known.say(&step);
+        server.say(&step);
         if !matches!(step, SetterStep::Foreign { .. }) {
-            known.suspects.clear();
+            server.suspects.clear();
         }
         match step {
             SetterStep::Rest { .. } => return Ok(CALM),
-            SetterStep::AwaitRenewal => return Ok(self.ask_for_renewal(known)),
+            SetterStep::AwaitRenewal => return Ok(self.ask_for_renewal(server)),
             SetterStep::SetFence => {
-                known.canary_waited = false;
+                server.canary_waited = false;
                 self.postgres.set_fence().await?;
             }
             SetterStep::Canary => {
-                known.canary_waited = self.postgres.canary_waits(CANARY_LIMIT).await?;
-                if !known.canary_waited {
-                    tracing::warn!("a commit passed the fence: not every process has read it yet");
+                server.canary_waited = self.postgres.canary_waits(CANARY_LIMIT).await?;
+                if !server.canary_waited {
+                    tracing::warn!("a test commit did not wait: not all backends have reloaded \
+                     synchronous_standby_names yet");
                 }
             }
             SetterStep::Set { rule, text } => {
-                known.kept.proven = None;
+                server.kept.proven = None;
                 self.postgres.set_rule(rule, &text).await?;
                 let given = self.postgres.rule_given().await?;
-                known.kept.given = given.rule;
-                known.reloaded_unix_ms = Some(given.loaded_unix_ms);
-                known.canary_waited = false;
-                known.set_at = Instant::now();
-                known.ended_at = known.set_at;
-                self.nudge(known).await;
+                server.kept.given = given.rule;
+                server.reloaded_unix_ms = Some(given.loaded_unix_ms);
+                server.canary_waited = false;
+                server.set_at = Instant::now();
+                server.ended_at = server.set_at;
+                self.nudge(server).await;
             }
             SetterStep::AwaitWalsenders { names } => {
-                self.await_walsenders(known, &names, primary).await?;
+                self.await_walsenders(server, &names, primary).await?;
             }
             SetterStep::Prove { rule } => {
-                // The same look: its walsenders were read before its flush position.
-                known.kept.proven = Some(Proven {
+                // Use the same observation: its WAL senders were read before its flush position.
+                server.kept.proven = Some(Proven {
                     rule,
                     x: primary.flushed,
                 });
-                self.nudge(known).await;
+                self.nudge(server).await;
                 return Ok(CALM);
             }
             SetterStep::Foreign { names, pids } => {
-                self.end_strangers(known, &names, pids).await?;
+                self.end_strangers(server, &names, pids).await?;
                 return Ok(AFTER_FAILURE);
             }
             SetterStep::Overridden => {
                 let names = self.postgres.take_foreign_settings().await?;
                 if names.is_empty() {
-                    // Seen between two answers of a server that was reading its files.
+                    // The server was reloading its configuration between the two queries.
                     return Ok(AFTER_FAILURE);
                 }
                 tracing::error!(
-                    ?names,
-                    "somebody else said who confirms commits; it is taken back"
+                    names = names.join(", "),
+                    "synchronous replication settings were overridden outside clusterd; \
+                     removed the override"
                 );
             }
             SetterStep::Poisoned { name } => {
-                let why = format!("{name} shows a position that this server does not have");
+                let why = format!("standby {name} reports a flush position beyond the primary's WAL");
                 tracing::error!(name, flushed = %primary.flushed, "{why}");
                 self.postgres.kill(&why).await?;
             }
@@ -302,103 +306,105 @@ impl RuleKeeper {
         Ok(BRISK)
     }
 
-    /// A connection that begins or ends may be seen without its slot once: it has to be seen so over
-    /// several looks, and still be so when it is ended.
+    /// Terminates foreign WAL senders. A connection that is starting or ending may briefly appear
+    /// without its slot, so it must look foreign over several iterations and again at termination.
     async fn end_strangers(
         &self,
-        known: &mut Memory,
+        server: &mut Memory,
         names: &[String],
         pids: Vec<i32>,
     ) -> Result<(), postgres::Error> {
-        if known.suspects != pids {
-            known.suspects = pids;
-            known.suspected_at = Instant::now();
-        } else if known.suspected_at.elapsed() >= SUSPECTED_FOR {
-            let ended = self.postgres.end_strangers(&known.suspects).await?;
+        if server.suspects != pids {
+            server.suspects = pids;
+            server.suspected_at = Instant::now();
+        } else if server.suspected_at.elapsed() >= SUSPECTED_FOR {
+            let ended = self.postgres.end_strangers(&server.suspects).await?;
             if ended > 0 {
                 tracing::error!(
-                    ?names,
-                    "somebody who is no member's standby counts for commits; the connection is ended"
+                    names = names.join(", "),
+                    "terminated a replication connection that counted as a synchronous \
+                     standby but belongs to no member"
                 );
                 self.findings.add_strangers(ended);
             }
-            known.suspects.clear();
+            server.suspects.clear();
         }
         Ok(())
     }
 
-    /// Only those that were there before the rule was read: one born since has it, and shows so with
-    /// its first answer.
+    /// Waits for WAL senders to adopt the new quorum and terminates slow ones. Only those started
+    /// before the reload matter; a newer one has it and shows that in its first reply.
     async fn await_walsenders(
         &self,
-        known: &mut Memory,
+        server: &mut Memory,
         names: &[String],
         primary: &Primary,
     ) -> Result<(), postgres::Error> {
-        let is_old = |it: &&Sender| {
-            names.contains(&it.application_name)
-                && Some(it.started_unix_ms) <= known.reloaded_unix_ms
+        let is_old = |sender: &&Sender| {
+            names.contains(&sender.application_name)
+                && Some(sender.started_unix_ms) <= server.reloaded_unix_ms
         };
         let old = primary.senders.iter().filter(is_old);
-        let names: Vec<String> = old.map(|it| it.application_name.clone()).collect();
+        let names: Vec<String> = old.map(|sender| sender.application_name.clone()).collect();
         if names.is_empty() {
             return Ok(());
         }
-        if known.set_at.elapsed() > END_LIMIT {
+        if server.set_at.elapsed() > END_LIMIT {
             let why = format!(
-                "walsenders that do not end hold up a rule: {}",
+                "WAL senders that do not exit are blocking a sync quorum change: {}",
                 names.join(", ")
             );
             tracing::warn!("{why}");
             return self.postgres.kill(&why).await;
         }
-        if known.ended_at.elapsed() > TAKE_LIMIT {
-            tracing::info!(?names, "ending walsenders that still work by an older rule");
+        if server.ended_at.elapsed() > TAKE_LIMIT {
+            tracing::info!(names = names.join(", "), "terminating WAL senders that still use an older sync quorum");
             self.postgres.end_walsenders(&names).await?;
-            known.ended_at = Instant::now();
+            server.ended_at = Instant::now();
         }
         Ok(())
     }
 
-    /// What the leader says with it wakes this task.
-    fn ask_for_renewal(&self, known: &mut Memory) -> Duration {
-        let is_due = known.asked_at.is_none_or(|at| at.elapsed() >= RENEW_EVERY);
+    /// Requests an early lease renewal; the leader's answer wakes this task.
+    fn ask_for_renewal(&self, server: &mut Memory) -> Duration {
+        let is_due = server.asked_at.is_none_or(|at| at.elapsed() >= RENEW_EVERY);
         if is_due {
-            known.asked_at = Some(Instant::now());
+            server.asked_at = Some(Instant::now());
             self.lease.renew_soon();
         }
         RENEW_EVERY
     }
 
-    /// A standby proves that it streams by replaying something newer than its connection.
-    async fn nudge_for_proof(&self, known: &mut Memory, report: &MemberReport) {
-        let wants = report.sync.as_ref().is_some_and(|it| it.wants_a_commit());
-        if wants && known.nudged_at.elapsed() >= NUDGE_EVERY {
-            self.nudge(known).await;
+    /// Writes a commit if needed: a standby shows that it streams by replaying WAL newer than its
+    /// connection.
+    async fn nudge_for_proof(&self, server: &mut Memory, report: &MemberReport) {
+        let wants = report.sync.as_ref().is_some_and(|sync| sync.wants_a_commit());
+        if wants && server.nudged_at.elapsed() >= NUDGE_EVERY {
+            self.nudge(server).await;
         }
     }
 
-    async fn nudge(&self, known: &mut Memory) {
-        known.nudged_at = Instant::now();
-        // Its WAL would put the old primary ahead of the target of a hand-over.
+    async fn nudge(&self, server: &mut Memory) {
+        server.nudged_at = Instant::now();
+        // The commit's WAL would put the old primary ahead of the switchover target.
         let applied = self.store.state();
         let mut open = applied.state.open_requests().into_iter();
         if open.any(|request| request.kind.moves_primary()) {
             return;
         }
         if let Err(error) = self.postgres.nudge().await {
-            tracing::debug!(%error, "a nudge was not written");
+            tracing::debug!(%error, "could not write a test commit");
         }
     }
 
-    /// Told only when it is news: the loop looks at once.
-    fn publish(&self, known: &Memory) {
-        self.kept.send_if_modified(|kept| {
-            let is_news = *kept != known.kept;
-            if is_news {
-                kept.clone_from(&known.kept);
+    /// Publishes only changes, because each one wakes the member loop.
+    fn publish(&self, server: &Memory) {
+        self.kept.send_if_modified(|published| {
+            let has_changed = *published != server.kept;
+            if has_changed {
+                published.clone_from(&server.kept);
             }
-            is_news
+            has_changed
         });
     }
 }
@@ -409,34 +415,56 @@ impl Memory {
     }
 
     fn say(&mut self, step: &SetterStep) {
-        let said = format!("{step:?}");
-        if self.said == said {
+        let description = format!("{step:?}");
+        if self.said == description {
             return;
         }
         match step {
-            // Told when it is certain.
-            SetterStep::Foreign { .. } => {}
-            SetterStep::Rest { why } => tracing::debug!(?why, "the rule stays as it is"),
-            _ => tracing::info!(step = said, "rule change"),
+            // Logged when the step is executed.
+            SetterStep::Foreign { .. } | SetterStep::Overridden | SetterStep::Poisoned { .. } => {}
+            SetterStep::Rest { why } => {
+                tracing::debug!(reason = *why, "the sync quorum stays unchanged");
+            }
+            SetterStep::AwaitRenewal => {
+                tracing::info!("waiting for a lease renewal before changing the sync quorum");
+            }
+            SetterStep::SetFence => {
+                tracing::info!("blocking commits until the synchronous standbys are set");
+            }
+            SetterStep::Canary => {
+                tracing::info!("checking that commits wait for a synchronous standby");
+            }
+            SetterStep::Set { rule, text } => tracing::info!(
+                quorum = rule.0,
+                synchronous_standby_names = text.as_str(),
+                "changing the sync quorum"
+            ),
+            SetterStep::AwaitWalsenders { names } => tracing::info!(
+                names = names.join(", "),
+                "waiting for WAL senders to adopt the new sync quorum"
+            ),
+            SetterStep::Prove { rule } => {
+                tracing::info!(quorum = rule.0, "the sync quorum is in effect");
+            }
         }
-        self.said = said;
+        self.said = description;
     }
 }
 
-/// Whether it has standbys, and none of them confirms in time.
+/// Whether the primary has standbys and none of them acknowledges in time.
 fn all_are_late(report: &MemberReport) -> bool {
-    let standbys = report.sync.iter().flat_map(|it| &it.standbys);
-    standbys.map(|it| it.late_for_ms.is_some()).min() == Some(true)
+    let standbys = report.sync.iter().flat_map(|sync| &sync.standbys);
+    standbys.map(|standby| standby.late_for_ms.is_some()).min() == Some(true)
 }
 
-/// Nothing is to be done, or it was done already.
-fn is_settled(known: &Memory, step: &SetterStep) -> bool {
-    let is_proven = |rule| known.kept.proven.is_some_and(|it| it.rule == rule);
+/// Whether the step needs no work or is already done.
+fn is_settled(server: &Memory, step: &SetterStep) -> bool {
+    let is_proven = |rule| server.kept.proven.is_some_and(|proven| proven.rule == rule);
     match step {
         SetterStep::Rest { .. } => true,
         SetterStep::Prove { rule } => is_proven(*rule),
-        // Once proven it stays so: who connects later knows no older rule.
-        SetterStep::AwaitWalsenders { .. } if is_proven(known.kept.given) => true,
+        // A verified quorum stays verified: later connections never see an older one.
+        SetterStep::AwaitWalsenders { .. } if is_proven(server.kept.given) => true,
         SetterStep::AwaitRenewal
         | SetterStep::SetFence
         | SetterStep::Canary

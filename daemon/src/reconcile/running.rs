@@ -1,4 +1,4 @@
-//! The one action under way, and what kind of action it is.
+//! The running action, and the classification of actions.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::postgres::Progress;
 
 use super::memory::{BRISK, WORKING};
 
-/// The word of a restart that was asked for.
+/// The action name of a requested restart.
 pub(super) const RESTARTING: &str = "restart";
 
-/// The one action under way.
+/// The action in progress.
 pub(super) struct Running {
     pub(super) action: Action,
     pub(super) since: Instant,
@@ -37,8 +37,8 @@ impl Running {
         }
     }
 
-    /// How soon to look again while it runs; its end is told. Where commits wait for standbys, what a promoted server
-    /// shows of them is waited for by everybody, also while its promotion is not over.
+    /// The delay until the next iteration; completion also wakes the loop. During a promotion with
+    /// synchronous replication, activation waits for the standbys to be observed, so poll faster.
     pub(super) fn pace(&self, state: &ClusterState) -> Duration {
         match self.action {
             Action::Promote { .. } if state.live_rules.iter().any(|rule| rule.k > 0) => BRISK,
@@ -47,7 +47,8 @@ impl Running {
     }
 }
 
-/// Neither changes the server nor its files: what was seen before is still so after it.
+/// Whether the action leaves the server and its files unchanged, so that the last observation stays
+/// valid.
 pub(super) fn touches_nothing(action: &Action) -> bool {
     matches!(
         action,
@@ -55,7 +56,7 @@ pub(super) fn touches_nothing(action: &Action) -> bool {
     )
 }
 
-/// The epoch this action gives back, if it is a Release.
+/// The epoch that the action releases, if it is a `Release`.
 pub(super) fn released_epoch(action: &Action) -> Option<Epoch> {
     match action {
         Action::Tell(command) => match **command {
@@ -66,7 +67,7 @@ pub(super) fn released_epoch(action: &Action) -> Option<Epoch> {
     }
 }
 
-/// What a member that leaves does not do any more; it still fences, releases and promises.
+/// The actions that a leaving member skips; it still fences, releases and promises.
 pub(super) fn starts_something(action: &Action) -> bool {
     matches!(
         action,
@@ -82,14 +83,14 @@ pub(super) fn starts_something(action: &Action) -> bool {
     )
 }
 
-/// Kills, and so pre-empts what is under way.
+/// Whether the action kills PostgreSQL and therefore interrupts a running one.
 pub(super) fn kills(action: &Action) -> bool {
     matches!(action, Action::Fence { .. } | Action::Quarantine { .. })
 }
 
-/// Work that changes the data directory itself; the others are over in a moment.
-pub(super) fn is_long(with: &str) -> bool {
-    matches!(with, "initdb" | "clone" | "rewind")
+/// Whether the named action writes the data directory; all others finish quickly.
+pub(super) fn is_long(action_name: &str) -> bool {
+    matches!(action_name, "initdb" | "clone" | "rewind")
 }
 
 pub(super) fn word(action: &Action) -> &'static str {
@@ -101,7 +102,7 @@ pub(super) fn word(action: &Action) -> &'static str {
         Action::Detach { .. } => "detach",
         Action::FastForward { .. } => "fast-forward",
         Action::ReadEndOfWal { .. } => "reading the end of WAL",
-        Action::ReplayEverything { .. } => "replaying everything",
+        Action::ReplayEverything { .. } => "replaying all WAL",
         Action::StartSealed => "start",
         Action::Attach { .. } => "attach",
         Action::StopDiverged => "stop",
@@ -109,23 +110,23 @@ pub(super) fn word(action: &Action) -> &'static str {
         Action::Clone { .. } => "clone",
         Action::Promote { .. } => "promote",
         Action::Prepare { .. } => "prepare",
-        Action::Tell(_) => "telling the leader",
+        Action::Tell(_) => "notifying the Raft leader",
         Action::RestoreSignal => "standby.signal",
         Action::Open { .. } => "open",
         Action::Drain { .. } => "drain",
         Action::Undrain => "undrain",
         Action::StopForRestart { .. } | Action::StopToLower { .. } => "stop",
-        Action::LowerParameters { .. } => "recording lower parameters",
+        Action::LowerParameters { .. } => "recording lowered parameters",
         Action::MarkUsed { .. } => "used",
         Action::Fence { .. } => "fence",
         Action::Quarantine { .. } => "quarantine",
-        Action::KillForeign => "kill foreign processes",
+        Action::KillForeign => "killing unmanaged processes",
         Action::RestartStandby { .. } => RESTARTING,
         Action::Reload { .. } => "reload",
-        Action::SetAside { .. } => "set aside",
-        Action::TakeRestored { .. } => "take the restored copy",
-        Action::TakeBack => "put back",
-        Action::DropAside => "remove what was set aside",
+        Action::SetAside { .. } => "saving the pre-restore data directory",
+        Action::TakeRestored { .. } => "installing the restored data directory",
+        Action::TakeBack => "reinstating the pre-restore data directory",
+        Action::DropAside => "removing the pre-restore data directory",
     }
 }
 

@@ -21,7 +21,7 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 const STATISTICS_EVERY: Duration = Duration::from_secs(10);
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(3600);
 
-/// The task.
+/// The task that runs scrubs.
 pub struct Scrubber {
     chores: Chores,
     durable: DurableRecord,
@@ -30,10 +30,10 @@ pub struct Scrubber {
 
 impl Scrubber {
     /// Loads the stored report, so that the member's first report already shows known corruption.
-    pub fn new(chores: Chores, durable: DurableRecord) -> Self {
-        let report = watch::Sender::new(chores.postgres.load_integrity());
+    pub fn new(tasks: Chores, durable: DurableRecord) -> Self {
+        let report = watch::Sender::new(tasks.postgres.load_integrity());
         let scrubber = Self {
-            chores,
+            chores: tasks,
             durable,
             report,
         };

@@ -1,7 +1,7 @@
-//! The parts of sealing that take steps of their own: the end of WAL from files, what another sealed
-//! member has more, and a replay that nobody holds back any more.
+//! The sealing steps that need an action: reading the end of WAL from files, fetching missing WAL
+//! from another sealed member, and unblocking replay.
 //!
-//! Holds no rule; `cluster_core::decide::seal` says which of them is wanted.
+//! `cluster_core::decide::seal` chooses the step.
 
 use std::time::Duration;
 
@@ -14,44 +14,45 @@ use crate::postgres::Upstream;
 use super::act::{Actor, Context, DETACH_LIMIT, Done, Error, STEP, doing};
 use super::observe::observe;
 
-/// Fetching what the best sealed member has more: the tail of a WAL, usually a moment.
+/// Timeout for fetching the missing WAL from the most advanced sealed member; usually a short tail.
 const FETCH_LIMIT: Duration = Duration::from_secs(60);
-/// A replay that nobody pauses or delays any more goes on within this. Judgement: a paused startup
-/// process looks once a second.
+/// Replay resumes within this time once it is no longer paused or delayed; a paused startup process
+/// polls once a second.
 const LIFTED_SOON: Duration = Duration::from_secs(2);
 
 impl Actor {
-    /// The end of WAL as the files say. Of a former primary: from its last known flush position if that
-    /// is the beginning of something, else from its last checkpoint.
+    /// Reads the end of WAL from the files. On a former primary the scan starts at the last known
+    /// flush position if a record begins there, otherwise at the last checkpoint.
     pub(super) async fn read_end_of_wal(
         &self,
         target: Epoch,
         context: &Context,
     ) -> Result<Done, Error> {
-        let kept = self.durable.get();
-        let incarnation = kept
+        let record = self.durable.get();
+        let incarnation = record
             .incarnation
-            .ok_or_else(|| Error::Unknown("no data directory".to_owned()))?;
-        let looked = observe(&self.postgres, &self.guard).await;
-        if let PostgresStatus::Standby(_) = looked.postgres {
+            .ok_or_else(|| Error::Unknown("this member has no data directory".to_owned()))?;
+        let observation = observe(&self.postgres, &self.guard).await;
+        if let PostgresStatus::Standby(_) = observation.postgres {
             return self.read_held_end(target, incarnation).await;
         }
         let promoted = context
             .state
             .ledger
-            .of_epoch(kept.promoted)
+            .of_epoch(record.promoted)
             .map(|entry| entry.timeline);
         let own = match promoted {
             Some(timeline) => {
                 let fork = self
                     .postgres
                     .fork_of(timeline)
-                    .map_err(doing("read the history"))?;
+                    .map_err(doing("read the timeline history"))?;
                 fork.map(|fork| (timeline, fork))
             }
             None => None,
         };
-        // A primary that was just stopped knows where it was: nothing else need be read, and others wait for it.
+        // The position of a primary that has just stopped is known, so skip the control file: the
+        // failover is waiting.
         let last = context.last_flush;
         let known = last.filter(|(seen, _)| own.is_some_and(|(timeline, _)| timeline == *seen));
         let end = match known {
@@ -78,7 +79,8 @@ impl Actor {
         read.map_err(doing("read the end of WAL"))
     }
 
-    /// From what the control file says, or from where its own reign began, whichever is later.
+    /// Scans from the last checkpoint or from the start of this member's own timeline, whichever is
+    /// later.
     async fn end_from_checkpoint(
         &self,
         own: Option<(TimelineId, Lsn)>,
@@ -100,7 +102,7 @@ impl Actor {
         Ok((timeline, self.end_from(checkpoint, timeline).await?))
     }
 
-    /// A standby that is held back tells the end of what it has, as if it had replayed it.
+    /// A standby whose replay is held reports the end of its received WAL as if it had replayed it.
     async fn read_held_end(&self, target: Epoch, incarnation: Incarnation) -> Result<Done, Error> {
         let held = self.postgres.end_of_held_wal().await;
         let (timeline, end) = held.map_err(doing("read the end of WAL"))?;
@@ -114,10 +116,11 @@ impl Actor {
         }))
     }
 
-    /// Ends whatever holds replay back: pause, delay, and the sessions whose queries are in its way.
+    /// Removes whatever holds back replay: a pause, an apply delay, or sessions with conflicting
+    /// queries.
     pub(super) async fn replay_everything(&self) -> Result<Done, Error> {
-        let lifted = self.postgres.replay_everything().await;
-        lifted.map_err(doing("let replay go on"))?;
+        let resumed = self.postgres.replay_everything().await;
+        resumed.map_err(doing("resume WAL replay"))?;
         if timeout(LIFTED_SOON, self.wait_until_replay_goes_on())
             .await
             .is_ok()
@@ -125,10 +128,10 @@ impl Actor {
         {
             return Ok(Done::Plain);
         }
-        // Then a query of a client is in its way; a promotion would end that session as well.
+        // A client query must be blocking replay; a promotion would terminate that session anyway.
         let ended = self.postgres.end_client_sessions().await;
         ended.map_err(doing("end client sessions"))?;
-        // If it is still held afterwards, the loop decides the same again.
+        // If replay is still held, the loop chooses this action again.
         let _ = timeout(LIFTED_SOON, self.wait_until_replay_goes_on()).await;
         Ok(Done::Plain)
     }
@@ -142,8 +145,8 @@ impl Actor {
         }
     }
 
-    /// Fetches from another sealed member what that one has more, and stops receiving again. Both have
-    /// promised `target`: nothing of it can grow meanwhile.
+    /// Fetches the missing WAL from another sealed member, then detaches again. Both have promised
+    /// `target`, so neither one's WAL can grow meanwhile.
     pub(super) async fn fast_forward(
         &self,
         from: &MemberName,
@@ -153,14 +156,14 @@ impl Actor {
     ) -> Result<Done, Error> {
         if self.durable.get().min_epoch != target {
             return Err(Error::Unknown(format!(
-                "not sealed for epoch {target} any more"
+                "this member is no longer sealed for epoch {target}"
             )));
         }
-        let of_timeline = context.state.ledger.entry(timeline);
-        let of_timeline = of_timeline.map(|entry| entry.epoch).ok_or_else(|| {
-            Error::Unknown(format!("timeline {timeline} is in no ledger known here"))
+        let timeline_epoch = context.state.ledger.entry(timeline);
+        let timeline_epoch = timeline_epoch.map(|entry| entry.epoch).ok_or_else(|| {
+            Error::Unknown(format!("timeline {timeline} is not in the timeline ledger"))
         })?;
-        self.may_hold(of_timeline).await?;
+        self.may_hold(timeline_epoch).await?;
         let upstream = Upstream {
             slot: None,
             is_forward: true,
@@ -170,9 +173,9 @@ impl Actor {
         self.postgres
             .attach(upstream)
             .await
-            .map_err(doing("fetch what another member has more"))?;
+            .map_err(doing("fetch the missing WAL from another member"))?;
         let fetched = timeout(FETCH_LIMIT, self.wait_until_replayed(until)).await;
-        // Whatever came of it: no receiver is left, and the end of WAL is proven anew.
+        // Detach in any case, so that no receiver is left and the end of WAL is verified again.
         self.postgres
             .detach(DETACH_LIMIT)
             .await
@@ -180,7 +183,7 @@ impl Actor {
         match fetched {
             Ok(fetched) => fetched.map(|()| Done::Plain),
             Err(_elapsed) => Err(Error::TimedOut {
-                what: "fetching what another member has more",
+                what: "fetching the missing WAL from another member",
                 limit: FETCH_LIMIT,
             }),
         }
@@ -188,15 +191,15 @@ impl Actor {
 
     async fn wait_until_replayed(&self, until: Lsn) -> Result<(), Error> {
         loop {
-            let looked = observe(&self.postgres, &self.guard).await;
-            let PostgresStatus::Standby(standby) = looked.postgres else {
-                return Err(Error::Unknown("it is no standby any more".to_owned()));
+            let observation = observe(&self.postgres, &self.guard).await;
+            let PostgresStatus::Standby(standby) = observation.postgres else {
+                return Err(Error::Unknown("PostgreSQL is no longer a standby".to_owned()));
             };
             // Without SQL the replay position lags. The next seal verifies the result in any case,
             // and the loop unblocks replay if it is held.
             let is_received = standby.received >= Some(until);
             if standby.replayed >= until
-                || (is_received && (standby.replay_is_held || looked.answered_at.is_none()))
+                || (is_received && (standby.replay_is_held || observation.answered_at.is_none()))
             {
                 return Ok(());
             }

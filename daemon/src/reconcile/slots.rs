@@ -1,6 +1,6 @@
-//! Chores about replication slots: those of members, the permanent ones, and room for the WAL they keep.
+//! Maintains member slots and permanent slots, and protects the disk from the WAL that they retain.
 //!
-//! What is wanted is decided in the core; here it is asked, carried out and remembered.
+//! The core decides which slots are wanted; this module queries, executes and stores the result.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,30 +20,30 @@ use super::neighbours::wanted_slots;
 use super::parameters;
 use super::probes::{Chores, room};
 
-/// How often slots are compared.
 const EVERY: Duration = Duration::from_secs(2);
-/// A report that is older than this is silence. Judgement: several times what a report takes.
+/// A member whose report is older than this counts as unreachable; several times the report
+/// interval.
 const HEARD: Duration = Duration::from_secs(5);
-/// One look at a volume that may hang.
+/// Timeout for querying the free space of a volume that may hang.
 const ROOM_LIMIT: Duration = Duration::from_secs(2);
-/// Removes the WAL that a slot had kept.
+/// Timeout for the checkpoint that removes the WAL of a dropped slot.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
-/// PostgreSQL's words for WAL that it would have to decode.
+/// PostgreSQL's error text for missing WAL during decoding.
 const WAL_IS_GONE: &str = "has already been removed";
-/// What is known of permanent slots, in the state directory.
+/// File in the state directory that stores the state of the permanent slots.
 const FILE: &str = "permanent-slots.json";
 
-/// Since when this daemon has not heard members.
+/// Since when each unreachable member has been unreachable.
 #[derive(Default)]
 struct Silence(BTreeMap<MemberName, Instant>);
 
 impl Silence {
-    fn lasts(&mut self, chores: &Chores, state: &ClusterState) -> BTreeMap<MemberName, Duration> {
+    fn lasts(&mut self, tasks: &Chores, state: &ClusterState) -> BTreeMap<MemberName, Duration> {
         let now = Instant::now();
-        let merged = chores.merged.borrow();
-        let is_heard = |name: &MemberName| merged.get(name).is_some_and(|seen| seen.age < HEARD);
+        let merged = tasks.merged.borrow();
+        let is_reachable = |name: &MemberName| merged.get(name).is_some_and(|seen| seen.age < HEARD);
         for (name, _) in state.databases() {
-            if is_heard(name) {
+            if is_reachable(name) {
                 self.0.remove(name);
             } else {
                 self.0.entry(name.clone()).or_insert(now);
@@ -57,7 +57,7 @@ impl Silence {
 }
 
 impl Chores {
-    /// What the server is, once it answers and the group has formed.
+    /// The server's role and the cluster state, once the server answers and the group has formed.
     fn slot_keeper(&self) -> Option<(Role, Arc<ClusterState>)> {
         let role = match &*self.seen.borrow() {
             PostgresStatus::Primary(_) => Role::Primary,
@@ -68,27 +68,28 @@ impl Chores {
         state.identity.is_some().then_some((role, state))
     }
 
-    /// Slots for every member on every member, moved along [D20].
+    /// Keeps a slot for every other member on this server and advances it, so that a failover
+    /// strands no standby.
     pub(super) async fn keep_slots(self) {
         let mut tick = interval(EVERY);
-        let mut silence = Silence::default();
+        let mut unreachable = Silence::default();
         loop {
             tick.tick().await;
             let Some((_, state)) = self.slot_keeper() else {
                 continue;
             };
-            let silent = silence.lasts(&self, &state);
+            let silent = unreachable.lasts(&self, &state);
             let wanted = wanted_slots(&self.me, &state, &self.reached(), &silent);
             if let Err(error) = self.postgres.apply_slots(&wanted).await {
-                tracing::debug!(%error, "slots could not be kept");
+                tracing::debug!(%error, "could not maintain the members' replication slots");
             }
             if let Err(error) = self.postgres.prepare_hand_over().await {
-                tracing::debug!(%error, "statements of a hand-over could not be prepared");
+                tracing::debug!(%error, "could not prepare the statements for a switchover");
             }
         }
     }
 
-    /// How far each standby is known to have flushed.
+    /// The replay position last reported by each standby.
     fn reached(&self) -> Vec<(MemberName, Lsn)> {
         let merged = self.merged.borrow();
         merged
@@ -100,7 +101,7 @@ impl Chores {
             .collect()
     }
 
-    /// Permanent slots on every member, and room for what all slots keep.
+    /// Maintains the permanent slots, and frees disk space if slots retain too much WAL.
     pub(super) async fn keep_permanent_slots(self) {
         let file = self.postgres.options().state_dir.join(FILE);
         let mut known = read(&file);
@@ -110,7 +111,7 @@ impl Chores {
             let Some((role, state)) = self.slot_keeper() else {
                 continue;
             };
-            // A hand-over waits for nobody's slots.
+            // Slot maintenance must not delay a switchover.
             if state.moving_request().is_some() {
                 continue;
             }
@@ -120,7 +121,7 @@ impl Chores {
                     write(&file, &known).await;
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "slots could not be looked at"),
+                Err(error) => tracing::debug!(%error, "could not maintain the permanent replication slots"),
             }
         }
     }
@@ -149,17 +150,23 @@ impl Chores {
         let (begins_with, unfinished) = (&plan.begins_with, &plan.unfinished);
         self.postgres.note_logical_slots(begins_with, unfinished)?;
         for step in &plan.steps {
-            if !matches!(step, SlotStep::Advance(..) | SlotStep::Decode(..)) {
-                tracing::info!(?step, "replication slot");
+            match step {
+                SlotStep::Create(name, kind) => {
+                    tracing::info!(slot = name.as_str(), %kind, "creating a replication slot");
+                }
+                SlotStep::Drop(name) => {
+                    tracing::info!(slot = name.as_str(), "dropping a replication slot");
+                }
+                SlotStep::Advance(..) | SlotStep::Decode(..) => {}
             }
-            let Err(why) = self.postgres.take_slot_step(step).await else {
+            let Err(error) = self.postgres.take_slot_step(step).await else {
                 continue;
             };
-            tracing::debug!(?step, why, "a step of a slot failed; it is tried again");
             if let SlotStep::Decode(name, ..) = step
-                && why.contains(WAL_IS_GONE)
+                && error.contains(WAL_IS_GONE)
             {
-                // This server's WAL begins later than the slot: it gets the newer one of then.
+                // This server's WAL starts after the slot's position; drop the slot so that it is
+                // recreated at a later one.
                 let drop = SlotStep::Drop(name.clone());
                 let _ = self.postgres.take_slot_step(&drop).await;
             }
@@ -167,8 +174,13 @@ impl Chores {
             | SlotStep::Advance(name, _)
             | SlotStep::Decode(name, ..)
             | SlotStep::Drop(name)) = step;
-            if let Some(report) = plan.reports.iter_mut().find(|it| it.name == *name) {
-                report.trouble = Some(why);
+            tracing::debug!(
+                slot = name.as_str(),
+                error,
+                "replication slot operation failed; will retry"
+            );
+            if let Some(report) = plan.reports.iter_mut().find(|slot| slot.name == *name) {
+                report.trouble = Some(error);
             }
         }
         self.findings.set_slots(plan.reports.clone());
@@ -177,22 +189,23 @@ impl Chores {
 
     fn slots_of_primary(&self, state: &ClusterState) -> Vec<SlotReport> {
         let merged = self.merged.borrow();
-        let holder = state.granted().map(|reign| &reign.holder);
+        let holder = state.granted().map(|epoch_state| &epoch_state.holder);
         let report = holder
             .filter(|holder| **holder != self.me)
             .and_then(|holder| merged.get(holder))
             .map(|seen| &seen.report);
-        let report = report.filter(|it| matches!(it.postgres, PostgresStatus::Primary(_)));
-        report.map_or_else(Vec::new, |it| it.health.slots.clone())
+        let report = report.filter(|report| matches!(report.postgres, PostgresStatus::Primary(_)));
+        report.map_or_else(Vec::new, |report| report.health.slots.clone())
     }
 
-    /// A server without room for WAL stops, so a slot goes first.
+    /// Drops an unused slot if the WAL volume is nearly full, because PostgreSQL stops when it
+    /// fills up.
     async fn make_room(&self, state: &ClusterState, found: &[FoundSlot]) {
         let options = self.postgres.options();
         let volume = options.wal_dir.clone();
         let volume = volume.unwrap_or_else(|| options.data_dir.clone());
-        let asked = tokio::task::spawn_blocking(move || room(&volume));
-        let Ok(Ok(Some(room))) = timeout(ROOM_LIMIT, asked).await else {
+        let task = tokio::task::spawn_blocking(move || room(&volume));
+        let Ok(Ok(Some(room))) = timeout(ROOM_LIMIT, task).await else {
             return;
         };
         let Some(slot) = given_up(state, found, room) else {
@@ -202,15 +215,15 @@ impl Chores {
             slot = slot.name,
             kept_bytes = slot.kept_bytes,
             free_bytes = room.free,
-            "the volume of WAL is nearly full: a slot that nobody uses is given up"
+            "the WAL volume is nearly full; dropping an unused replication slot"
         );
         let step = SlotStep::Drop(slot.name.clone());
         if let Err(why) = self.postgres.take_slot_step(&step).await {
-            tracing::warn!(why, "the slot is still there");
+            tracing::warn!(why, "could not drop the replication slot");
             return;
         }
         if let Err(error) = self.postgres.checkpoint(CHECKPOINT_LIMIT).await {
-            tracing::warn!(%error, "its WAL is still there");
+            tracing::warn!(%error, "could not run a checkpoint to remove the dropped slot's WAL");
         }
     }
 }
@@ -220,7 +233,7 @@ fn read(file: &Path) -> KnownSlots {
     serde_json::from_str(&text).unwrap_or_default()
 }
 
-/// Changes when the settings do.
+/// Stores the state of the permanent slots, which changes when the settings do.
 async fn write(file: &Path, known: &KnownSlots) {
     let (file, text): (PathBuf, _) = (file.to_owned(), serde_json::to_vec(known));
     let written = tokio::task::spawn_blocking(move || {
@@ -229,6 +242,6 @@ async fn write(file: &Path, known: &KnownSlots) {
         std::fs::rename(&new, &file)
     });
     if !matches!(written.await, Ok(Ok(()))) {
-        tracing::warn!("what is known of permanent slots could not be written");
+        tracing::warn!("could not store the state of the permanent slots");
     }
 }

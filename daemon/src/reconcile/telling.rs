@@ -1,5 +1,5 @@
-//! What a member tells of itself after each look: its report to the leader, the status to its own
-//! interfaces, and what its operator's programs learn of.
+//! Publishes each iteration's results: the report to the leader, the local status, and the input
+//! for callbacks.
 
 use cluster_core::change::feature::FEATURE_VERSION;
 use cluster_core::decide::MemberVerdict;
@@ -20,11 +20,11 @@ use super::observe::Observation;
 use super::promoting::REFUSED;
 use super::running::{RESTARTING, is_long, milliseconds};
 
-/// Free space below this is no place for a primary. Unit: bytes; a few WAL segments.
+/// A member with fewer free bytes cannot be promoted: a few WAL segments.
 const LEAST_FREE: u64 = 64 << 20;
 
 impl MemberLoop {
-    /// Told before anything is decided upon it, and never waited for.
+    /// Passes the observed state to the callbacks before any action is taken on it. Never blocks.
     pub(super) fn tell_callbacks(&self, view: &MemberView<'_>) {
         // Without SQL the start time is approximate, and would look like a restart.
         let actor = self.actor.as_ref();
@@ -51,7 +51,7 @@ impl MemberLoop {
     pub(super) fn publish(
         &self,
         memory: &mut Memory,
-        looked: &Observation,
+        observation: &Observation,
         durable: &Durable,
         verdict: &MemberVerdict,
         busy: Option<Busy>,
@@ -62,14 +62,14 @@ impl MemberLoop {
         let holder = self.lease.holder();
         let left = holder.valid_until.before(times.stop_soft).since(now());
         if !self.who.is_witness {
-            self.update_checks(memory, &looked.postgres, &verdict.reason);
+            self.update_checks(memory, &observation.postgres, &verdict.reason);
         }
         let mut health = self.findings.health();
         health.feature_version = Some(FEATURE_VERSION);
         health.raft_election_ms = Some(milliseconds(self.store.timers().election()));
-        health.keeps_aside = durable.aside.as_ref().and_then(|it| it.whole().cloned());
+        health.keeps_aside = durable.aside.as_ref().and_then(|aside| aside.whole().cloned());
         health.is_leaving = *self.leaving.borrow();
-        let mut reasons = not_promotable(memory, &looked.postgres, &health);
+        let mut reasons = not_promotable(memory, &observation.postgres, &health);
         if !applied.state.settings.accept_other_collations {
             reasons.extend(self.sorts_otherwise(&health));
         }
@@ -83,11 +83,11 @@ impl MemberLoop {
             incarnation: durable.incarnation,
             system_identifier: memory.system_identifier,
             server_version: self.who.server_version,
-            postgres: looked.postgres.clone(),
+            postgres: observation.postgres.clone(),
             min_epoch: durable.min_epoch,
             used: durable.used,
             seal: memory.seal.clone(),
-            set_is_empty: looked.set.is_empty,
+            set_is_empty: observation.set.is_empty,
             lease_left_ms: (!left.is_zero()).then(|| milliseconds(left)),
             applied_index: applied.index,
             not_promotable: reasons,
@@ -96,15 +96,15 @@ impl MemberLoop {
             hears: self.merged.borrow().keys().cloned().collect(),
             drained: memory.drained.clone(),
             done_request: memory.done_request.clone(),
-            sync: memory.sync_report(&looked.postgres, &self.kept.borrow(), &applied.state),
+            sync: memory.sync_report(&observation.postgres, &self.kept.borrow(), &applied.state),
             checkpointed: self.findings.checkpointed(),
             verdict: verdict.reason.to_string(),
         };
         report.health.flush_marks = self.update_flush_marks(&report, applied);
         self.outlets.seen.send_if_modified(|seen| {
-            let is_new = *seen != looked.postgres;
+            let is_new = *seen != observation.postgres;
             if is_new {
-                *seen = looked.postgres.clone();
+                *seen = observation.postgres.clone();
             }
             is_new
         });
@@ -122,7 +122,7 @@ impl MemberLoop {
         for seen in self.merged.borrow().values() {
             marks.learn(&seen.report);
         }
-        // Just after a start the applied state may not know the current incarnations yet.
+        // Just after startup the applied state may not contain the current incarnations yet.
         if *self.is_current.borrow() {
             marks.prune(&applied.state);
         }
@@ -136,8 +136,8 @@ impl MemberLoop {
     }
 }
 
-/// What this look proves of the server. One that is out of recovery counts as a primary only as long as it
-/// holds the lease of the newest epoch: nobody is told of a server that was promoted by hand.
+/// The server's state for the callbacks. A server out of recovery counts as a primary only while it
+/// holds the lease of the current epoch, so a manual promotion triggers no callback.
 fn server(view: &MemberView<'_>) -> Server {
     match view.postgres {
         PostgresStatus::Standby(standby) => Server::Standby {
@@ -148,7 +148,7 @@ fn server(view: &MemberView<'_>) -> Server {
             let is_ours = view
                 .state
                 .granted()
-                .is_some_and(|reign| reign.holder == *view.me && reign.epoch == epoch);
+                .is_some_and(|epoch_state| epoch_state.holder == *view.me && epoch_state.epoch == epoch);
             if is_ours && view.holder.may_serve(epoch, view.now, &view.times) {
                 Server::Primary {
                     started_unix_ms: primary.started_unix_ms,
@@ -168,28 +168,29 @@ fn server(view: &MemberView<'_>) -> Server {
     }
 }
 
-/// Why this member could not be promoted now [B9].
+/// The reasons why this member cannot be promoted now.
 fn not_promotable(memory: &Memory, postgres: &PostgresStatus, health: &Health) -> Vec<String> {
     let mut reasons = Vec::new();
     reasons.extend(memory.retries.not_promotable(now()).map(str::to_owned));
     if memory.was_refused() {
-        reasons.push(format!("{REFUSED} a moment ago"));
+        reasons.push(format!("{REFUSED} recently"));
     }
     if let PostgresStatus::Standby(standby) = postgres
         && standby.has_too_little
     {
         reasons.push(
-            "its replay is paused: a parameter is lower than the primary's; a restart cures it"
+            "its WAL replay is paused because a parameter is lower than on the primary; \
+             restart it"
                 .into(),
         );
     }
-    for (what, probe) in [("data", health.data_volume), ("WAL", health.wal_volume)] {
+    for (volume, probe) in [("data", health.data_volume), ("WAL", health.wal_volume)] {
         if probe.is_some_and(|probe| probe.has_failed || probe.is_stuck) {
-            reasons.push(format!("its {what} volume does not take writes"));
+            reasons.push(format!("its {volume} volume is not writable"));
         }
     }
     if health.is_leaving {
-        reasons.push("it was told to leave".to_owned());
+        reasons.push("it was asked to leave".to_owned());
     }
     if health.free_bytes.is_some_and(|free| free < LEAST_FREE) {
         reasons.push("its data volume is full".to_owned());

@@ -1,4 +1,4 @@
-//! What other daemons ask of this one.
+//! Handles requests from other members.
 
 use async_trait::async_trait;
 use cluster_core::change::{Command, Rejected};
@@ -17,28 +17,28 @@ use super::{Backend, forwarded};
 #[async_trait]
 impl PeerBackend for Backend {
     async fn try_parameters(&self, settings: Settings) -> Vec<String> {
-        let Some((postgres, beside)) = self.postgres.clone() else {
+        let Some((postgres, io_runtime)) = self.postgres.clone() else {
             return Vec::new();
         };
         let me = self.me.clone();
-        let asking = beside.spawn(async move { tried(&postgres, &me, &settings).await });
-        asking
+        let task = io_runtime.spawn(async move { tried(&postgres, &me, &settings).await });
+        task
             .await
-            .unwrap_or_else(|error| vec![format!("the try was given up: {error}")])
+            .unwrap_or_else(|error| vec![format!("the validation was aborted: {error}")])
     }
 
     async fn report(&self, report: MemberReport) -> Result<MergedView, NotLeader> {
         self.reports.take(report);
         self.merged_view().ok_or_else(|| NotLeader {
             leader: self.name_of(self.store.role().borrow().leader),
-            why: "this member does not lead".to_owned(),
+            why: "this member is not the Raft leader".to_owned(),
         })
     }
 
     async fn propose(&self, from: MemberName, command: Command) -> Result<(), ProposeError> {
         if !may_forward(&from, &command) {
             return Err(ProposeError::Rejected(Rejected::Refused(format!(
-                "{from} may not propose that"
+                "{from} is not allowed to propose this command"
             ))));
         }
         self.propose_here(command).await.map_err(forwarded)
@@ -76,7 +76,7 @@ impl PeerBackend for Backend {
     }
 }
 
-/// What this server would not take, in either role.
+/// The problems that this server finds in `settings`, as a primary or as a standby.
 async fn tried(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec<String> {
     let mut problems = start_only(postgres, settings).await;
     for role in [Role::Primary, Role::Standby] {
@@ -92,17 +92,17 @@ async fn tried(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec
             let hidden = postgres.validate_hidden(&inputs, map).await;
             found.extend(hidden.unwrap_or_else(|error| vec![error.to_string()]));
         }
-        // A server that does not run reads nothing; it will when the lines reach it.
+        // A stopped server cannot check the access lines; it does so when they are applied.
         if let Ok(lines) = postgres.access_problems(&inputs.access).await {
             found.extend(lines);
         }
         let logical = settings
             .slots
             .iter()
-            .filter(|(_, it)| **it != PermanentSlot::Physical);
-        let cannot = postgres.cannot_decode(&inputs);
+            .filter(|(_, slot)| **slot != PermanentSlot::Physical);
+        let decode_problem = postgres.cannot_decode(&inputs);
         found.extend(
-            logical.filter_map(|(name, _)| Some(format!("slots.{name}: {}", cannot.as_ref()?))),
+            logical.filter_map(|(name, _)| Some(format!("slots.{name}: {}", decode_problem.as_ref()?))),
         );
         for problem in found {
             if !problems.contains(&problem) {
@@ -113,7 +113,7 @@ async fn tried(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec
     problems
 }
 
-/// Parameters of a role that only a start can change.
+/// Rejects role-specific parameters that need a restart to change.
 async fn start_only(postgres: &Postgres, settings: &Settings) -> Vec<String> {
     let maps = [
         ("primary", &settings.primary_parameters),
@@ -122,20 +122,21 @@ async fn start_only(postgres: &Postgres, settings: &Settings) -> Vec<String> {
     let mut problems = Vec::new();
     for (role, map) in maps {
         let names: Vec<String> = map.keys().cloned().collect();
-        // It does not run: another member says it.
+        // If this server is not running, another member reports the problem.
         let found = postgres.need_a_start(&names).await.unwrap_or_default();
         problems.extend(found.into_iter().map(|name| {
             format!(
-                "{role}.parameters.{name}: only a start changes it, and every server starts as a standby, \
-                 whatever it becomes (parameters.{name}, or --member NAME parameters.{name})"
+                "{role}.parameters.{name}: this parameter requires a restart and cannot \
+                 depend on the role, because every server starts as a standby (use \
+                 parameters.{name}, or --member NAME parameters.{name})"
             )
         }));
     }
     problems
 }
 
-/// What a member may have proposed for it: about itself, or an operator's wish. Nothing else is
-/// taken from the wire, whoever knows the secret.
+/// Whether a member may forward this command: only commands about itself and operator requests. All
+/// others are rejected even if the caller knows the cluster secret.
 fn may_forward(from: &MemberName, command: &Command) -> bool {
     match command {
         Command::Release { member, .. }

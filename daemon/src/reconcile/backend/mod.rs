@@ -1,5 +1,5 @@
-//! The ways into the loops from outside: proposals forwarded to the leader, reports and renewals
-//! of other members answered by it, and the renewals this member sends itself.
+//! Connects the control loops to the other members: forwards proposals, reports and lease renewals
+//! to the leader, and answers them when this member is the leader.
 
 mod answers;
 mod renewals;
@@ -27,46 +27,46 @@ use crate::raft::{ClusterStore, ProposeError as RaftProposeError};
 
 pub use reporter::Reporter;
 
-/// How long a proposal waits for somebody who leads. Source: above the longest election timeout of all
-/// presets (1.6 s in `wan`); whoever waits for an answer has more patience than that.
+/// How long a proposal waits for a leader to be elected. Longer than any preset's election timeout
+/// (1.6 s in `wan`) and shorter than the callers' timeouts.
 const LEADER_LIMIT: Duration = Duration::from_secs(2);
-/// One forwarded proposal.
+/// Timeout for one forwarded proposal.
 const FORWARD_LIMIT: Duration = Duration::from_secs(3);
 
-/// What the leader's loop last said, for the merged view.
+/// The leader loop's latest results, included in the merged view.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderWords {
-    /// Verdict lines.
+    /// The current verdicts.
     pub verdicts: Vec<VerdictLine>,
-    /// A member that had better lead.
+    /// The member that should take over Raft leadership.
     pub asked_to_lead: Option<MemberName>,
-    /// How long the last failover took.
+    /// Duration of the last failover.
     pub last_failover: Option<Duration>,
     /// Failovers by reason.
     pub failovers: BTreeMap<String, u64>,
 }
 
-/// Shared by everything that speaks to or for the leader.
+/// State shared by all tasks that call the leader or answer as the leader.
 pub struct Backend {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// This process.
+    /// Random id of this daemon process.
     pub daemon_start: String,
-    /// Raft.
+    /// The Raft store.
     pub store: ClusterStore,
-    /// Other members.
+    /// Client for the other members.
     pub peers: Peers,
-    /// What members told.
+    /// The latest report from each member.
     pub reports: Arc<Reports>,
-    /// What this process says when it leads.
+    /// What this process publishes while it is the leader.
     pub words: Mutex<LeaderWords>,
     /// Renewals this process refused, for the metrics.
     pub refused: std::sync::atomic::AtomicU64,
-    /// This member's PostgreSQL, and the runtime of whatever touches it; none on a witness.
+    /// The local PostgreSQL and the runtime for its I/O; `None` on a witness.
     pub postgres: Option<(Postgres, Handle)>,
 }
 
-/// Where a leader is.
+/// The leader's name and address.
 struct LeaderAt {
     identity: Identity,
     name: MemberName,
@@ -74,24 +74,24 @@ struct LeaderAt {
 }
 
 impl Backend {
-    /// Whether this process says it leads and is ready; advisory.
+    /// Whether this process believes that it is the ready leader. Advisory only.
     pub fn leads(&self) -> bool {
         let role = self.store.role();
         let role = role.borrow();
         role.is_leader && role.is_ready
     }
 
-    /// The leader as known here, when it is another member.
+    /// The last known leader.
     fn leader(&self) -> Option<LeaderAt> {
         let applied = self.store.state();
         let identity = applied.state.identity.clone()?;
         let role = self.store.role();
-        let (leader, told) = {
+        let (leader, known_address) = {
             let role = role.borrow();
             (role.leader?, role.leader_address.clone())
         };
         let (name, member) = applied.state.member_of(leader)?;
-        let address = told.unwrap_or_else(|| member.addresses.peer.clone());
+        let address = known_address.unwrap_or_else(|| member.addresses.peer.clone());
         Some(LeaderAt {
             identity,
             name: name.clone(),
@@ -107,14 +107,14 @@ impl Backend {
             .map(|(name, _)| name.clone())
     }
 
-    /// The merged view, when this process leads.
+    /// The merged view, if this process is the leader.
     pub fn merged_view(&self) -> Option<MergedView> {
         let role = self.store.role();
         let term = {
             let role = role.borrow();
             (role.is_leader && role.is_ready).then_some(role.term)?
         };
-        let words = self
+        let status = self
             .words
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -124,19 +124,20 @@ impl Backend {
             leader: self.me.clone(),
             term,
             reports: self.reports.seen(),
-            verdicts: words
+            verdicts: status
                 .verdicts
                 .iter()
                 .map(|line| AgedVerdict::of(line, at))
                 .collect(),
-            last_failover: words.last_failover,
-            failovers: words.failovers,
+            last_failover: status.last_failover,
+            failovers: status.failovers,
             applied_index: self.store.state().index,
-            asked_to_lead: words.asked_to_lead,
+            asked_to_lead: status.asked_to_lead,
         })
     }
 
-    /// Tells the leader how this member is; itself, when it leads.
+    /// Submits this member's report to the leader, which may be this process, and returns the
+    /// merged view.
     pub async fn tell(&self, report: MemberReport, limit: Duration) -> Option<MergedView> {
         self.reports.take(report.clone());
         if let Some(view) = self.merged_view() {
@@ -151,13 +152,13 @@ impl Backend {
         match self.peers.report(target, &report, limit).await {
             Ok(view) => Some(view),
             Err(error) => {
-                tracing::debug!(%error, "the report did not reach the leader");
+                tracing::debug!(%error, "could not send the report to the Raft leader");
                 None
             }
         }
     }
 
-    /// Proposes a command if this member leads and every member can apply it.
+    /// Proposes a command if this member is the leader and every member can apply it.
     pub(super) async fn propose_here(&self, command: Command) -> Result<(), RaftProposeError> {
         let state = Arc::clone(&self.store.state().state);
         if let Err(rejected) =
@@ -181,7 +182,7 @@ fn forwarded(error: RaftProposeError) -> ProposeError {
     match error {
         RaftProposeError::Rejected(rejected) => ProposeError::Rejected(rejected),
         RaftProposeError::NotLeader { .. } => {
-            ProposeError::NoLeader("this member does not lead".to_owned())
+            ProposeError::NoLeader("this member is not the Raft leader".to_owned())
         }
         RaftProposeError::TimedOutUnknown => ProposeError::Unknown,
         RaftProposeError::Stopped(why) => ProposeError::NoLeader(why),
@@ -202,10 +203,11 @@ impl Propose for Backend {
             if let Some(leader) = self.leader().filter(|leader| leader.name != self.me) {
                 break leader;
             }
-            // Nothing was proposed yet: an election is over in moments, and nobody need ask again.
+            // Nothing was proposed yet. Elections are short, so wait instead of making the caller
+            // retry.
             if !matches!(timeout_at(deadline, role.changed()).await, Ok(Ok(()))) {
                 return Err(ProposeError::NoLeader(
-                    "no member is known to lead".to_owned(),
+                    "no leader has been elected".to_owned(),
                 ));
             }
         };

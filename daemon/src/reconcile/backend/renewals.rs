@@ -1,4 +1,4 @@
-//! The lease thread's renewals, on their way to whoever leads.
+//! Sends the lease thread's renewals to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::raft::RenewRefused;
 use super::Backend;
 
 impl Backend {
-    /// Sends one renewal to whoever leads; the sending time was read before this.
+    /// Sends one renewal to the leader. The lease thread has already recorded the send time.
     async fn renew_once(&self, order: RenewOrder, limit: Duration) -> RenewOutcome {
         if self.store.role().borrow().is_leader {
             return match self
@@ -26,7 +26,7 @@ impl Backend {
                     newest_rule: answer.newest_rule,
                 },
                 Err(RenewRefused::NotGranted { why }) => {
-                    tracing::warn!(epoch = %order.epoch, why, "own renewal refused");
+                    tracing::warn!(epoch = %order.epoch, why, "lease renewal refused by this member as Raft leader");
                     RenewOutcome::Refused
                 }
                 Err(_) => RenewOutcome::Failed,
@@ -51,18 +51,18 @@ impl Backend {
                 RenewOutcome::Confirmed { lease, newest_rule }
             }
             Ok(RenewAnswer::Refused { code, .. }) if is_final(&code) => {
-                tracing::warn!(epoch = %order.epoch, code, "renewal refused");
+                tracing::warn!(epoch = %order.epoch, code, "lease renewal refused by the Raft leader");
                 RenewOutcome::Refused
             }
             Ok(RenewAnswer::Refused { .. }) => RenewOutcome::Failed,
             Err(error) => {
-                tracing::debug!(%error, "a renewal brought no answer");
+                tracing::debug!(%error, "no answer to a lease renewal");
                 RenewOutcome::Failed
             }
         }
     }
 
-    /// Sends the lease thread's renewals, each in a task of its own, until the thread ends.
+    /// Sends each of the lease thread's renewals in its own task, until the thread stops.
     pub async fn send_renewals(
         self: Arc<Self>,
         lease: LeaseKeeper,
@@ -79,7 +79,8 @@ impl Backend {
     }
 }
 
-/// Refusals of a ready, confirmed leader: this member holds nothing.
+/// Whether a refusal comes from a ready, confirmed leader and means that this member does not hold
+/// the lease.
 fn is_final(code: &str) -> bool {
     matches!(
         code,

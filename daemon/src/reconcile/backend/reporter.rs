@@ -1,4 +1,4 @@
-//! This member's reports, on their way to whoever leads.
+//! Sends this member's reports to the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,66 +14,67 @@ use crate::reconcile::member_loop::Looked;
 
 use super::Backend;
 
-/// Sends this member's reports: at once when they bring news, else with every look, five times a second at most;
-/// takes the merged view home.
+/// Sends a report immediately if it has changed significantly, otherwise at most five times a
+/// second, and publishes the merged view that the leader returns.
 pub struct Reporter {
-    /// The way to the leader.
+    /// Connection to the leader.
     pub backend: Arc<Backend>,
     /// The member loop's reports.
     pub own: watch::Receiver<Option<MemberReport>>,
-    /// When that loop turned last, and how old that may be: a loop that stands still has no news.
+    /// When the member loop last ran. Nothing is sent while it is stalled.
     pub looked: watch::Receiver<Looked>,
-    /// See `looked`.
+    /// The member loop counts as stalled when it has not run for this long.
     pub stands_still_after: Duration,
-    /// Where the merged reports go.
+    /// Receives the merged reports.
     pub merged: watch::Sender<Arc<BTreeMap<MemberName, Seen>>>,
-    /// Where the leader's other words go.
+    /// Receives the complete merged view.
     pub view: watch::Sender<Option<Arc<MergedView>>>,
-    /// Becomes true, once, when this member has applied what the leader had.
+    /// Set once, when this member has applied everything that the leader had at first contact.
     pub is_current: watch::Sender<bool>,
-    /// Time limit of one report. The newest is said again after as long.
+    /// Timeout for one report, and the interval at which the latest report is repeated.
     pub limit: Duration,
 }
 
-/// Reports without news are this far apart: a little under the pace of a calm loop's looks.
+/// Minimum interval between unchanged reports; slightly below the member loop's idle interval.
 const REPORT_EVERY: Duration = Duration::from_millis(190);
 
 impl Reporter {
     /// Runs until `shutdown`.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
         let mut sent: Option<MemberReport> = None;
-        // From when on a report without news may go, and when the newest goes whether or not there is another.
+        // The earliest time for an unchanged report, and the time at which the latest report is
+        // repeated.
         let mut due = tokio::time::Instant::now();
-        let mut again = due;
-        // The index that must be applied here before this member's truth is current.
+        let mut repeat_at = due;
+        // The log index that must be applied before this member's cluster state is current.
         let mut needed: Option<u64> = None;
         loop {
             tokio::select! {
                 _ = shutdown.wait_for(|stop| *stop) => return,
                 changed = self.own.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep_until(again) => {}
+                () = tokio::time::sleep_until(repeat_at) => {}
             }
             let Some(report) = self.own.borrow_and_update().clone() else {
                 continue;
             };
-            let is_news = sent
+            let has_changed = sent
                 .as_ref()
                 .is_none_or(|before| cluster_core::decide::pace::is_news(before, &report));
             let now = tokio::time::Instant::now();
-            if !is_news && now < due {
-                again = due;
+            if !has_changed && now < due {
+                repeat_at = due;
                 continue;
             }
-            (due, again) = (now + REPORT_EVERY, now + self.limit);
+            (due, repeat_at) = (now + REPORT_EVERY, now + self.limit);
             if self.stands_still() {
                 continue;
             }
-            let told = self.backend.tell(report.clone(), self.limit).await;
-            let Some(view) = told else {
-                // Try soon again: a new leader may be there.
+            let answer = self.backend.tell(report.clone(), self.limit).await;
+            let Some(view) = answer else {
+                // Retry soon: a new leader may have been elected.
                 sent = None;
                 due = tokio::time::Instant::now() + REPORT_EVERY / 2;
-                again = due;
+                repeat_at = due;
                 continue;
             };
             sent = Some(report);
@@ -85,7 +86,7 @@ impl Reporter {
                 let store = self.backend.store.clone();
                 tokio::spawn(async move {
                     if store.elect().await {
-                        tracing::info!(reason = "leader-on-primary", "calls an election");
+                        tracing::info!(reason = "leader-on-primary", "starting a Raft election to move leadership off the primary");
                     }
                 });
             }
@@ -94,7 +95,7 @@ impl Reporter {
         }
     }
 
-    /// Old words would be taken for new ones.
+    /// A stalled loop's old report must not be sent, because the leader would treat it as fresh.
     fn stands_still(&self) -> bool {
         let looked_at = self.looked.borrow().looked_at;
         looked_at.is_some_and(|at| now().since(at) > self.stands_still_after)

@@ -1,4 +1,4 @@
-//! Settings, shown to every member's PostgreSQL before they are proposed.
+//! Validates settings against every member's PostgreSQL before they are proposed.
 
 use std::time::Duration;
 
@@ -13,39 +13,39 @@ use crate::peers::Target;
 
 use super::Backend;
 
-/// A member's PostgreSQL reads a file of parameters twice.
+/// Timeout for one member, whose PostgreSQL parses the parameters twice.
 const TRY_LIMIT: Duration = Duration::from_secs(10);
 
 #[async_trait]
 impl TrySettings for Backend {
     async fn try_settings(&self, settings: &Settings) -> Tried {
-        let mut tried = Tried::default();
+        let mut validation = Tried::default();
         let Some((identity, others)) = self.other_databases() else {
-            return tried;
+            return validation;
         };
-        let asked = others
+        let calls = others
             .iter()
             .map(|other| self.try_at(&identity, other, settings));
         let own = PeerBackend::try_parameters(self, settings.clone());
-        let (own, answers) = tokio::join!(own, join_all(asked));
+        let (own, answers) = tokio::join!(own, join_all(calls));
         let all = answers.into_iter().zip(&others);
         let all = all.map(|(answer, (name, _))| (name, answer));
         for (name, answer) in std::iter::once((&self.me, Ok(own))).chain(all) {
             match answer {
                 Ok(problems) => {
                     for problem in problems {
-                        tried.problems.push(format!("{name}: {problem}"));
+                        validation.problems.push(format!("{name}: {problem}"));
                     }
                 }
-                Err(why) => tried.not_tried.push(format!("not tried on {name}: {why}")),
+                Err(error) => validation.not_tried.push(format!("not validated on {name}: {error}")),
             }
         }
-        tried
+        validation
     }
 }
 
 impl Backend {
-    /// Whom to ask, besides this member.
+    /// The other database members and their addresses.
     fn other_databases(&self) -> Option<(Identity, Vec<(MemberName, String)>)> {
         let applied = self.store.state();
         let identity = applied.state.identity.clone()?;

@@ -1,4 +1,4 @@
-//! What is remembered between turns of one leadership.
+//! State that the leader loop keeps between iterations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use tokio::task::JoinHandle;
 use crate::board::VerdictLine;
 use crate::lease::now;
 
-/// Grants younger than this are counted against flapping.
+/// Grants within this window count towards the flapping limit.
 const GRANTS_WITHIN: Duration = Duration::from_secs(600);
 
-/// What is remembered between turns of one leadership.
+/// State kept for the duration of one leadership.
 pub(super) struct Memory {
     pub(super) vote: Option<LeaderVote>,
     pub(super) leading_since: Moment,
@@ -50,26 +50,28 @@ impl Memory {
 }
 
 impl Memory {
-    /// When things were first seen by this leader; `stamp` is the granter's credited time.
+    /// Records when this leader first saw each change of state; `stamp` is the granter's credited
+    /// time.
     pub(super) fn learn(&mut self, state: &ClusterState, stamp: Duration) {
         let at = now();
         let ended = state
             .reign
             .as_ref()
-            .filter(|reign| reign.phase != Phase::Granted);
-        // What counts is when the following ended.
+            .filter(|epoch_state| epoch_state.phase != Phase::Granted);
+        // In a standby cluster, the time without a primary counts from when it stops following its
+        // upstream.
         let follows = state.settings.standby_cluster.is_some();
         self.ended = match (ended, self.ended) {
             _ if follows => None,
-            (Some(reign), Some((epoch, since))) if epoch == reign.epoch => Some((epoch, since)),
-            (Some(reign), _) => Some((reign.epoch, at)),
+            (Some(epoch_state), Some((epoch, since))) if epoch == epoch_state.epoch => Some((epoch, since)),
+            (Some(epoch_state), _) => Some((epoch_state.epoch, at)),
             (None, _) if state.reign.is_none() && state.system_identifier.is_some() => {
                 Some(self.ended.unwrap_or((Epoch::NONE, at)))
             }
             (None, _) => None,
         };
         self.requests
-            .retain(|id, _| state.requests.get(id).is_some_and(|r| r.is_open()));
+            .retain(|id, _| state.requests.get(id).is_some_and(|request| request.is_open()));
         for request in state.open_requests() {
             let seen = self
                 .requests

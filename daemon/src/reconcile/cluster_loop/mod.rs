@@ -1,7 +1,8 @@
-//! The leader's loop: reports and truth in, one proposal out. It only proposes.
+//! The leader loop: turns member reports and the cluster state into at most one proposal per
+//! iteration.
 //!
-//! Every process runs it; it does something only while it leads, is ready, and has just confirmed
-//! that with a quorum.
+//! Every member runs the loop, but it acts only while the member is the ready leader and has just
+//! confirmed that with a quorum.
 
 mod memory;
 mod view;
@@ -31,40 +32,40 @@ use crate::raft::{ClusterStore, ProposeError};
 
 use memory::Memory;
 
-/// A look this often when nothing happens; sooner when the primary is about to count as lost.
+/// Interval when nothing is happening; shortened when the primary is about to be considered lost.
 const CALM: Duration = Duration::from_millis(250);
-/// A look this often while another member leads; becoming the leader wakes the loop.
+/// Interval while another member is the leader; winning an election wakes the loop.
 const IDLE: Duration = Duration::from_secs(1);
-/// A look this often while a hand-over or failover is under way: news wake the loop, and what only waits for a lease to
-/// run out is looked at when it has.
+/// Interval during a switchover or failover. Reports also wake the loop, as does the expiry of a
+/// lease.
 const BRISK: Duration = Duration::from_millis(20);
-/// The soonest next look.
+/// The shortest interval.
 const SOONEST: Duration = Duration::from_millis(5);
-/// After a proposal that did not come through.
+/// Delay after a failed proposal.
 const AFTER_FAILURE: Duration = Duration::from_millis(100);
-/// One replacement of a voter, catch-up included.
+/// Timeout for replacing a voter, including its catch-up.
 const REPLACE_LIMIT: Duration = Duration::from_secs(120);
 
-/// What the config file says the cluster is formed with.
+/// The initial cluster definition from the configuration file.
 #[derive(Clone, Debug)]
 pub struct Founding {
-    /// Name.
+    /// The cluster name.
     pub cluster: ClusterName,
-    /// Settings.
+    /// The initial settings.
     pub settings: Settings,
-    /// Members, sorted by name.
+    /// Name, kind and peer address of each member, sorted by name.
     pub members: Vec<(MemberName, MemberKind, String)>,
 }
 
-/// The loop's parts.
+/// The leader loop.
 pub struct ClusterLoop {
-    /// Own Raft id.
+    /// This member's Raft node id.
     pub me: NodeId,
-    /// The truth.
+    /// The replicated cluster state.
     pub store: ClusterStore,
-    /// Reports, and where the leader's words go.
+    /// Provides the members' reports and publishes the leader's status.
     pub backend: Arc<Backend>,
-    /// For the first entry.
+    /// Used for the first log entry.
     pub founding: Founding,
 }
 
@@ -84,8 +85,8 @@ impl ClusterLoop {
                 () = reports.news() => {}
                 () = sleep_until(next) => {}
             }
-            let pace = self.turn(&mut memory).await;
-            next = coalesced::after(pace);
+            let delay = self.turn(&mut memory).await;
+            next = coalesced::after(delay);
         }
     }
 
@@ -106,7 +107,7 @@ impl ClusterLoop {
                 grants,
                 ..Memory::new()
             };
-            tracing::info!(term = vote.term, "leads");
+            tracing::info!(term = vote.term, "became the Raft leader");
         }
         let state = self.store.state().state.clone();
         if state.identity.is_none() {
@@ -123,7 +124,7 @@ impl ClusterLoop {
                 self.until_waited_out()
             };
         }
-        // Decided on what was known; now known to be the leader still, decided again.
+        // The verdict may rest on stale state: confirm leadership with a quorum, then decide again.
         if !self.confirm(vote).await {
             return AFTER_FAILURE;
         }
@@ -133,18 +134,20 @@ impl ClusterLoop {
         self.carry_out(memory, verdict).await
     }
 
-    /// When nothing happens meanwhile, the next look is due as soon as the primary's silence counts.
+    /// Time until the primary, if it stays silent, is considered lost.
     fn until_suspect(&self, state: &ClusterState) -> Duration {
         let suspect_after = state.settings.times().suspect_after();
         let silent_for = self.store.granter(|granter, _| granter.base_age());
         match suspect_after.checked_sub(silent_for) {
             Some(left) => (left + Duration::from_millis(1)).clamp(SOONEST, CALM),
-            // It counts already, and the verdict is still to wait: that changes at a calm pace.
+            // It is already considered lost and the verdict is still to wait, so poll at a moderate
+            // rate.
             None => CALM / 4,
         }
     }
 
-    /// The lease that somebody else may still hold ends when it ends, between two looks.
+    /// Time until the next iteration, shortened to wake exactly when the previous holder's lease
+    /// expires.
     fn until_waited_out(&self) -> Duration {
         match self.store.granter(|granter, _| granter.wait_left()) {
             Duration::ZERO => BRISK,
@@ -154,17 +157,17 @@ impl ClusterLoop {
 
     fn step_back(&self, memory: &mut Memory) {
         if memory.vote.take().is_some() {
-            tracing::info!("does not lead any more");
+            tracing::info!("no longer the Raft leader");
             if let Some(task) = memory.replacing.take() {
                 task.abort();
             }
-            let mut words = self
+            let mut status = self
                 .backend
                 .words
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            words.verdicts.clear();
-            words.asked_to_lead = None;
+            status.verdicts.clear();
+            status.asked_to_lead = None;
         }
     }
 
@@ -174,13 +177,13 @@ impl ClusterLoop {
                 confirmed == vote && self.store.granter(|granter, _| granter.is_ready(vote))
             }
             Err(error) => {
-                tracing::debug!(%error, "leadership is not confirmed");
+                tracing::debug!(%error, "could not confirm Raft leadership");
                 false
             }
         }
     }
 
-    /// The first entry of a new group.
+    /// Proposes the first log entry of a new group.
     async fn form(&self) -> Duration {
         let identity = self.store.identity();
         let members = self
@@ -207,7 +210,7 @@ impl ClusterLoop {
         match self.store.propose(form).await {
             Ok(_) => Duration::ZERO,
             Err(error) => {
-                tracing::warn!(%error, "the group's first entry was not written");
+                tracing::warn!(%error, "could not write the first Raft log entry");
                 AFTER_FAILURE
             }
         }
@@ -221,11 +224,11 @@ impl ClusterLoop {
                 match self.backend.propose_here(*command).await {
                     Ok(()) => Duration::ZERO,
                     Err(ProposeError::Rejected(why)) => {
-                        tracing::warn!(rule = verdict.rule, %why, "the proposal was refused");
+                        tracing::warn!(rule = verdict.rule, %why, "the proposal was rejected");
                         AFTER_FAILURE
                     }
                     Err(error) => {
-                        tracing::warn!(rule = verdict.rule, %error, "the proposal did not come through");
+                        tracing::warn!(rule = verdict.rule, %error, "the proposal failed");
                         AFTER_FAILURE
                     }
                 }
@@ -236,19 +239,20 @@ impl ClusterLoop {
             }
             Verdict::Elect(member, reason) => {
                 tracing::info!(reason = reason.code(), "{reason}");
-                let mut words = self
+                let mut status = self
                     .backend
                     .words
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner);
-                words.asked_to_lead = Some(member.clone());
+                status.asked_to_lead = Some(member.clone());
                 memory.elect_asked = Some((member, now()));
                 CALM
             }
         }
     }
 
-    /// Learner, catch-up and swap are one task; the next turns see how far the voters are.
+    /// Starts one task that adds the learner, waits for it to catch up and swaps the voters. Later
+    /// iterations observe its progress.
     fn change_voters(&self, memory: &mut Memory, change: &VoterChange, why: &str) {
         if memory
             .replacing
@@ -280,10 +284,10 @@ impl ClusterLoop {
         let store = self.store.clone();
         memory.replacing = Some(tokio::spawn(async move {
             match store.let_in(&name, &peer, old, new, REPLACE_LIMIT).await {
-                Ok(()) => tracing::info!(member = %name, "votes under its new id {new}"),
+                Ok(()) => tracing::info!(member = %name, "member is now a Raft voter with node id {new}"),
                 Err(error) => {
-                    tracing::warn!(member = %name, %error, "could not be let in yet");
-                    // Bounded pace; the next turn asks again.
+                    tracing::warn!(member = %name, %error, "could not add the member to the Raft group; will retry");
+                    // Limit the retry rate; the next iteration tries again.
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
             }
@@ -297,8 +301,8 @@ impl ClusterLoop {
         let store = self.store.clone();
         tokio::spawn(async move {
             if let Err(error) = store.remove_voter(node, REPLACE_LIMIT).await {
-                tracing::warn!(%node, %error, "could not be taken out of the group yet");
-                // Bounded pace; the next turn asks again.
+                tracing::warn!(%node, %error, "could not remove the node from the Raft group; will retry");
+                // Limit the retry rate; the next iteration tries again.
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         })

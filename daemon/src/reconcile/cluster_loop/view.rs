@@ -1,4 +1,4 @@
-//! The view that the leader decides on.
+//! Builds the `ClusterView` that the leader decides on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ impl ClusterLoop {
         self.view(memory, state, &reports, decide_cluster)
     }
 
-    /// What to do, and what to report.
+    /// Returns the verdict to act on and the verdict to report.
     pub(super) fn judge_and_summarize(
         &self,
         memory: &Memory,
@@ -32,13 +32,13 @@ impl ClusterLoop {
         })
     }
 
-    /// Builds one view and hands it to `ask`. Lease facts and state are read in one section.
+    /// Builds a view and passes it to `query`. The lease facts are read in one critical section.
     fn view<T>(
         &self,
         memory: &Memory,
         state: &Arc<ClusterState>,
         reports: &BTreeMap<MemberName, Seen>,
-        ask: impl FnOnce(&ClusterView) -> T,
+        query: impl FnOnce(&ClusterView) -> T,
     ) -> T {
         let at = now();
         let voters: Vec<NodeId> = self.store.voters().into_iter().map(NodeId).collect();
@@ -79,7 +79,7 @@ impl ClusterLoop {
             request_ages: &request_ages,
             wall_unix_ms: wall_unix_ms(),
         };
-        ask(&view)
+        query(&view)
     }
 }
 
@@ -91,7 +91,7 @@ struct Facts {
     settled: bool,
 }
 
-/// This host's wall clock. None: it stands before 1970, and nothing is done on a schedule.
+/// This host's wall clock; `None` if it is before 1970, in which case no schedule runs.
 fn wall_unix_ms() -> Option<u64> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
     u64::try_from(since.as_millis()).ok()

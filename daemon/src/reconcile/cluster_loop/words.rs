@@ -1,10 +1,11 @@
-//! What the leader tells about itself: its verdict, and the failovers it saw.
+//! Publishes the leader's verdict and its failover statistics.
 
 use std::sync::PoisonError;
 use std::time::Duration;
 
 use cluster_core::decide::RuleVerdict;
-use cluster_core::model::{ClusterState, Epoch};
+use cluster_core::model::restore::Restore;
+use cluster_core::model::{ClusterState, Epoch, RequestKind};
 
 use crate::board::VerdictLine;
 use crate::lease::now;
@@ -13,7 +14,7 @@ use super::ClusterLoop;
 use super::memory::Memory;
 
 impl ClusterLoop {
-    /// A verdict is logged and kept when it changes.
+    /// Publishes a verdict, and logs it if it has changed.
     pub(super) fn note(&self, memory: &mut Memory, verdict: &RuleVerdict) {
         let reason = verdict.reason();
         let (code, text) = (reason.code(), reason.to_string());
@@ -35,54 +36,81 @@ impl ClusterLoop {
             since,
         };
         memory.verdict = Some(line.clone());
-        let mut words = self
+        let mut status = self
             .backend
             .words
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        words.verdicts = vec![line];
-        // Asked once; the wanted member has its own limit.
+        status.verdicts = vec![line];
+        // Withdraw the request to take over leadership; the chosen member limits its own election
+        // rate.
         if memory
             .elect_asked
             .as_ref()
             .is_some_and(|(_, at)| now().since(*at) > Duration::from_secs(1))
         {
-            words.asked_to_lead = None;
+            status.asked_to_lead = None;
         }
     }
 
-    /// From Revoke or Release to Activate, as this leader saw it.
+    /// Logs and times each change of primary, from `Revoke` or `Release` to `Activate`, as seen by
+    /// this leader.
     pub(super) fn count_failovers(&self, memory: &mut Memory, state: &ClusterState) {
-        let is_open = state.granted().is_some_and(|reign| reign.is_activated);
+        let is_open = state.granted().is_some_and(|epoch_state| epoch_state.is_activated);
         let is_first = state
             .reign
             .as_ref()
-            .is_none_or(|reign| reign.epoch <= Epoch(1));
+            .is_none_or(|epoch_state| epoch_state.epoch <= Epoch(1));
         match (memory.failover_began, is_open) {
             (None, false) if !is_first || state.reign.is_some() => {
                 memory.failover_began = Some(now());
+                let cause = change_cause(state);
+                tracing::info!(reason = cause, "{} started", change_name(cause));
             }
             (Some(began), true) => {
                 memory.failover_began = None;
                 let took = now().since(began);
-                let reason = state.reign.as_ref().map(|reign| reign.reason.clone());
+                let reason = state.reign.as_ref().map(|epoch_state| epoch_state.reason.clone());
+                let cause = change_cause(state);
                 tracing::info!(
-                    took_ms = took.as_millis(),
-                    ?reason,
-                    "a primary is open again"
+                    primary = state.granted().map(|granted| granted.holder.as_str()),
+                    took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+                    reason = cause,
+                    "{} completed",
+                    change_name(cause)
                 );
-                let mut words = self
+                let mut status = self
                     .backend
                     .words
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner);
-                words.last_failover = Some(took);
-                *words
+                status.last_failover = Some(took);
+                *status
                     .failovers
                     .entry(reason.unwrap_or_default())
                     .or_default() += 1;
             }
             (None, _) | (Some(_), false) => {}
         }
+    }
+}
+
+/// The reason code for the current change of primary: why the latest epoch ended, or else why it
+/// was granted.
+fn change_cause(state: &ClusterState) -> &str {
+    state.reign.as_ref().map_or("", |latest| {
+        latest.ended_because.as_deref().unwrap_or(&latest.reason)
+    })
+}
+
+/// What to call a change of primary in the log. Every unplanned change is a failover.
+fn change_name(cause: &str) -> &'static str {
+    match cause {
+        "first-primary" => "promotion of the first primary",
+        "promote-cluster" => "promotion of the standby cluster",
+        "switchover" => "switchover",
+        Restore::VERB => "change of primary for a restore",
+        _ if cause.starts_with(RequestKind::RESTART) => "primary restart",
+        _ => "failover",
     }
 }

@@ -1,4 +1,5 @@
-//! PostgreSQL follows the settings by itself: parameters, who may connect, and what waits for a restart.
+//! Applies the cluster settings to PostgreSQL (parameters and access rules) and tracks pending
+//! restarts.
 
 mod checks;
 mod host_names;
@@ -17,14 +18,14 @@ use crate::postgres::{AccessLines, ConfigInputs};
 use super::neighbours::member_addresses;
 use super::probes::Chores;
 
-/// How often is compared when nothing is new, and after a failure.
+/// Delay before retrying after a failure.
 const EVERY: Duration = Duration::from_secs(5);
-/// A postmaster that has just started is asked at once, and then this often.
+/// Interval for querying pending restarts; a newly started postmaster is queried immediately.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// After a change was written, until what waits for a restart is asked.
+/// Delay between writing a change and querying pending restarts.
 const SETTLE: Duration = Duration::from_millis(200);
 
-/// What the settings say about one server's configuration.
+/// The part of a server's configuration that comes from the cluster settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FromSettings {
     parameters: BTreeMap<String, String>,
@@ -33,7 +34,7 @@ pub struct FromSettings {
     keeps_sessions: bool,
 }
 
-/// What they say about the server of `me` in this role.
+/// The configuration that the settings give member `me` in `role`.
 pub fn of(me: &MemberName, settings: &Settings, role: Role) -> FromSettings {
     FromSettings {
         parameters: settings.parameters_of(role),
@@ -57,7 +58,7 @@ pub fn start_inputs(me: &MemberName, state: &ClusterState) -> ConfigInputs {
 }
 
 impl FromSettings {
-    /// Puts it into the inputs of the configuration files.
+    /// Copies these values into the inputs of the configuration files.
     pub fn put(&self, inputs: &mut ConfigInputs) {
         inputs.parameters = self.parameters.clone();
         inputs.member_parameters = self.member_parameters.clone();
@@ -73,7 +74,7 @@ impl FromSettings {
     }
 }
 
-/// What the server is by now; none while it is neither.
+/// The server's role and start time; `None` unless it is a primary or a standby.
 fn role(status: &PostgresStatus) -> Option<(Role, u64)> {
     match status {
         PostgresStatus::Primary(primary) => Some((Role::Primary, primary.started_unix_ms)),
@@ -82,16 +83,17 @@ fn role(status: &PostgresStatus) -> Option<(Role, u64)> {
     }
 }
 
-/// What is set for a role needs no start, so no start was refused because of it.
+/// Removes role-specific parameters from a refusal: they never need a restart, so they cannot have
+/// prevented a start.
 fn without_roles(mut refusal: Refusal, settings: &Settings) -> Option<Refusal> {
     let of_roles = [&settings.primary_parameters, &settings.standby_parameters];
     let is_of_role = |name: &String| of_roles.iter().any(|map| map.contains_key(name));
-    refusal.parameters.retain(|it| !is_of_role(&it.name));
+    refusal.parameters.retain(|parameter| !is_of_role(&parameter.name));
     (!refusal.parameters.is_empty()).then_some(refusal)
 }
 
 impl Chores {
-    /// Changed settings reach a running server within moments, and so do those of its new role.
+    /// Applies the settings to the running server whenever they or its role change.
     pub(super) async fn follow_settings(mut self) {
         tokio::spawn(self.clone().follow_host_names());
         tokio::spawn(self.clone().check_startable());
@@ -102,29 +104,30 @@ impl Chores {
             let before = role(&self.seen.borrow()).map(|(role, _)| role);
             let outcome = self.follow_once(&mut is_compared).await;
             if let Err(error) = &outcome {
-                tracing::warn!(%error, "PostgreSQL could not be given what the settings say");
+                tracing::warn!(%error, "could not apply the cluster settings to PostgreSQL");
                 sleep(EVERY).await;
                 continue;
             }
-            let is_over = tokio::select! {
+            let is_closed = tokio::select! {
                 changed = self.state.changed() => changed.is_err(),
                 changed = self.seen.wait_for(|seen| role(seen).map(|(role, _)| role) != before) => {
                     changed.is_err()
                 }
             };
-            if is_over {
+            if is_closed {
                 return;
             }
         }
     }
 
-    /// Once in the life of this process also what the member's own file says, which may be new.
+    /// Applies the settings if they differ. The first time, also compares the member's own
+    /// configuration file, which may have changed.
     async fn follow_once(&self, is_compared: &mut bool) -> Result<(), crate::postgres::Error> {
         let Some((role, _)) = role(&self.seen.borrow()) else {
             return Ok(());
         };
         let state = Arc::clone(&self.state.borrow().state);
-        // A handover must not wait for a reload.
+        // A switchover must not wait for a reload.
         if state.identity.is_none() || state.moving_request().is_some() {
             return Ok(());
         }
@@ -144,21 +147,21 @@ impl Chores {
             .edit_config(|inputs| wanted.put(inputs))
             .await?;
         *is_compared = true;
-        tracing::info!("what settings and config file say is with PostgreSQL now");
+        tracing::info!("applied the cluster settings and the configuration file to PostgreSQL");
         self.findings.ask_again();
         Ok(())
     }
 
-    /// What waits for a restart, and what could not be started with.
+    /// Tracks the parameters that are pending a restart and those that prevented a start.
     pub(super) async fn watch_pending(mut self) {
         loop {
-            let again = self.findings.asked_again();
+            let invalidated = self.findings.asked_again();
             let started = role(&self.seen.borrow()).map(|(_, started)| started);
             let state = Arc::clone(&self.state.borrow().state);
             let mut start = self.postgres.inputs();
             of(&self.me, &state.settings, Role::Standby).put(&mut start);
             let refusal = self.postgres.refusal(&start);
-            let refusal = refusal.and_then(|it| without_roles(it, &state.settings));
+            let refusal = refusal.and_then(|refusal| without_roles(refusal, &state.settings));
             self.findings.set_refusal(refusal);
             match started {
                 None => self.findings.set_pending(None),
@@ -166,19 +169,19 @@ impl Chores {
                     match self.postgres.pending_restart().await {
                         Ok(found) => self.findings.set_pending(Some(found)),
                         Err(error) => {
-                            tracing::debug!(%error, "what waits for a restart is not known");
+                            tracing::debug!(%error, "could not query the parameters pending a restart");
                         }
                     }
                     self.compare_collations().await;
                 }
             }
-            let is_new = async {
-                let is_other = |seen: &PostgresStatus| role(seen).map(|(_, it)| it) != started;
+            let restarted = async {
+                let is_other = |seen: &PostgresStatus| role(seen).map(|(_, started_at)| started_at) != started;
                 self.seen.wait_for(is_other).await.map(drop)
             };
             let waited = tokio::select! {
-                waited = timeout(ASK_EVERY, is_new) => waited,
-                () = again => Ok(Ok(())),
+                waited = timeout(ASK_EVERY, restarted) => waited,
+                () = invalidated => Ok(Ok(())),
             };
             match waited {
                 Ok(Ok(())) => sleep(SETTLE).await,

@@ -1,5 +1,7 @@
-//! Chores beside the loop: durable probes, slots, foreign settings, the first checkpoint of an
-//! epoch. Each is bounded; none decides anything. What they find goes into the member's report.
+//! Background tasks next to the member loop: write probes, replication slots, settings and
+//! checkpoints.
+//!
+//! Each task is time-bounded and makes no decisions. The results go into the member's report.
 
 mod archive_command;
 mod sql_access;
@@ -33,24 +35,24 @@ use crate::raft::AppliedState;
 use super::commit_watch::CommitFindings;
 use super::neighbours::member_addresses;
 
-/// How often a volume and a commit are tried. One small write a second is free.
+/// Interval between write probes of the volumes and of a commit. One small write per second is
+/// negligible.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
-/// One attempt.
+/// Timeout for one probe.
 const PROBE_LIMIT: Duration = Duration::from_secs(2);
-/// A volume with less free space than this takes no writes. Unit: bytes; two WAL segments of a new
-/// cluster.
+/// A volume with fewer free bytes counts as full: two WAL segments of a new cluster.
 const FULL: u64 = 8 << 20;
-/// How often the addresses of members are compared.
+/// Interval for checking whether member addresses have changed.
 const MEMBERS_EVERY: Duration = Duration::from_secs(2);
-/// How often settings from elsewhere are looked for.
+/// Interval for checking for managed parameters that were overridden.
 const SETTINGS_EVERY: Duration = Duration::from_secs(5);
-/// The first checkpoint of an epoch, spread over other work.
+/// Timeout for the first checkpoint of an epoch, which competes with other work.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
-/// For so long a new primary is left to its clients before its first checkpoint. Judgement: they are back in less, and a
-/// member that has to be rewound waits for it.
+/// Delay before a new primary's first checkpoint. Clients reconnect within this time, and it is
+/// short because a member that needs a rewind waits for the checkpoint.
 const CLIENTS_FIRST: Duration = Duration::from_secs(1);
 
-/// What the chores have found.
+/// The latest results of the background tasks.
 #[derive(Default)]
 pub struct Findings {
     inner: Mutex<Inner>,
@@ -97,7 +99,7 @@ impl Track {
             }
             Err(error) => {
                 if !self.has_failed {
-                    tracing::warn!(what, %error, "durable probe failed");
+                    tracing::warn!(what, %error, "write probe failed");
                 }
                 self.has_failed = true;
             }
@@ -118,7 +120,7 @@ impl Track {
 }
 
 impl Findings {
-    /// With what is told of the archive, when there is one.
+    /// Creates the findings, including the state of the WAL archive if there is one.
     pub fn with_archive(
         archive: Option<watch::Receiver<Option<ArchiveReport>>>,
         audit: watch::Receiver<Option<ArchiveAudit>>,
@@ -137,7 +139,7 @@ impl Findings {
         }
     }
 
-    /// What is known now.
+    /// The member's current health.
     pub fn health(&self) -> Health {
         let inner = self.lock();
         Health {
@@ -153,15 +155,15 @@ impl Findings {
             pending_restart: inner.pending.clone(),
             refusal: inner.refusal.clone(),
             slots: inner.slots.clone(),
-            archive: self.archive.as_ref().and_then(|it| it.borrow().clone()),
-            audit: self.audit.as_ref().and_then(|it| it.borrow().clone()),
+            archive: self.archive.as_ref().and_then(|receiver| receiver.borrow().clone()),
+            audit: self.audit.as_ref().and_then(|receiver| receiver.borrow().clone()),
             has_repository: self.archive.is_some(),
             reads_repository: self.reads_repository,
             backs_up_primary_only: self.backs_up_primary_only,
             has_restore_command: self.has_restore_command,
             knows_catalogue: true,
             collations: inner.collations.clone(),
-            restoring: self.restoring.as_ref().and_then(|it| it.borrow().clone()),
+            restoring: self.restoring.as_ref().and_then(|receiver| receiver.borrow().clone()),
             repository: inner.repository.clone(),
             integrity: inner.integrity.clone(),
             checks: inner.checks.clone(),
@@ -210,11 +212,11 @@ impl Findings {
         self.lock().collations.clone()
     }
 
-    pub(super) fn set_collations_of_primary(&self, told: Option<OfPrimary>) {
-        self.lock().of_primary = told;
+    pub(super) fn set_collations_of_primary(&self, collations: Option<OfPrimary>) {
+        self.lock().of_primary = collations;
     }
 
-    /// How the newest primary that was heard sorts text.
+    /// The collations of the last primary that reported them.
     pub(super) fn collations_of_primary(&self) -> Option<OfPrimary> {
         self.lock().of_primary.clone()
     }
@@ -223,18 +225,18 @@ impl Findings {
         self.lock().slots = found;
     }
 
-    /// Parameters were written: what waits for a restart is another question now.
+    /// Discards the pending restarts after parameters were written, so that they are queried again.
     pub(super) fn ask_again(&self) {
         self.lock().pending = None;
         self.written.notify_one();
     }
 
-    /// Resolves with the next [`Findings::ask_again`].
+    /// Resolves at the next call of `invalidate_pending`.
     pub(super) fn asked_again(&self) -> Notified<'_> {
         self.written.notified()
     }
 
-    /// What is known of commits that wait for nobody.
+    /// The commits known to bypass synchronous replication.
     pub(super) fn commits(&self) -> CommitFindings {
         self.lock().commits.clone()
     }
@@ -247,7 +249,7 @@ impl Findings {
         self.lock().strangers_ended += count as u64;
     }
 
-    /// The newest epoch under which a checkpoint was completed here.
+    /// The latest epoch in which this member completed a checkpoint.
     pub fn checkpointed(&self) -> Epoch {
         self.lock().checkpointed
     }
@@ -257,25 +259,25 @@ impl Findings {
     }
 }
 
-/// What the chores look at.
+/// The inputs shared by all background tasks.
 #[derive(Clone)]
 pub struct Chores {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// The server.
+    /// The local PostgreSQL.
     pub postgres: Postgres,
-    /// What it is, as the loop last saw it.
+    /// Its status as last observed by the member loop.
     pub seen: watch::Receiver<PostgresStatus>,
-    /// The applied truth.
+    /// The applied cluster state.
     pub state: watch::Receiver<Arc<AppliedState>>,
     /// The merged reports.
     pub merged: watch::Receiver<Arc<BTreeMap<MemberName, Seen>>>,
-    /// Where findings go.
+    /// Receives the results.
     pub findings: Arc<Findings>,
 }
 
 impl Chores {
-    /// Starts every chore; they end with the runtime.
+    /// Starts all background tasks; they stop with the runtime.
     pub fn start(&self) {
         self.postgres.remove_doomed();
         tokio::spawn(self.clone().probe_volumes());
@@ -305,8 +307,8 @@ impl Chores {
             found.free_bytes = free;
             match outcome {
                 Ok(took) => {
-                    // A block that is there already can be written over on a full volume; PostgreSQL
-                    // cannot extend anything there.
+                    // The probe overwrites an existing block, which succeeds on a full volume where
+                    // PostgreSQL could not extend a file.
                     let data = match free {
                         Some(free) if free < FULL => Err(format!("only {free} bytes are free")),
                         Some(_) | None => Ok(took.data),
@@ -323,11 +325,12 @@ impl Chores {
         }
     }
 
-    /// Asked of a thread that may stand still: a volume that hangs must not hold up the member's loop.
+    /// Runs on a blocking thread with a timeout, so that a hung volume does not stall the member
+    /// loop.
     async fn free_bytes(&self) -> Option<u64> {
         let data_dir = self.postgres.options().data_dir.clone();
-        let asked = tokio::task::spawn_blocking(move || free_bytes(&data_dir));
-        timeout(PROBE_LIMIT, asked).await.ok()?.ok()?
+        let task = tokio::task::spawn_blocking(move || free_bytes(&data_dir));
+        timeout(PROBE_LIMIT, task).await.ok()?.ok()?
     }
 
     /// Whether a switchover or a similar request is open.
@@ -337,8 +340,8 @@ impl Chores {
         requests.iter().any(|request| request.kind.moves_primary())
     }
 
-    /// A member whose address Raft learns only while this primary runs (one that was silent when it was
-    /// promoted, or has moved to another host) could not stream from it otherwise.
+    /// On the primary, keeps member addresses in `pg_hba.conf` current. Otherwise a member that was
+    /// unreachable at promotion, or has moved to another host, could not stream.
     async fn admit_members(self) {
         let mut tick = interval(MEMBERS_EVERY);
         loop {
@@ -349,14 +352,14 @@ impl Chores {
             let state = Arc::clone(&self.state.borrow().state);
             let members = member_addresses(&self.me, &state);
             match self.postgres.admit_members(&members).await {
-                Ok(true) => tracing::info!("the members that may stream from here have changed"),
+                Ok(true) => tracing::info!("updated the member addresses in pg_hba.conf"),
                 Ok(false) => {}
-                Err(error) => tracing::debug!(%error, "members could not be let in"),
+                Err(error) => tracing::debug!(%error, "could not update the member addresses in pg_hba.conf"),
             }
         }
     }
 
-    /// Managed parameters that come from somewhere else are taken out and named.
+    /// Removes and logs overrides of the parameters that the daemon manages.
     async fn watch_settings(self) {
         let mut tick = interval(SETTINGS_EVERY);
         loop {
@@ -371,19 +374,20 @@ impl Chores {
             match self.postgres.take_foreign_settings().await {
                 Ok(names) if !names.is_empty() => {
                     tracing::warn!(
-                        ?names,
-                        "managed parameters set by somebody else were removed"
+                        names = names.join(", "),
+                        "removed overrides of parameters that clusterd manages"
                     );
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "settings could not be looked at"),
+                Err(error) => tracing::debug!(%error, "could not check for overrides of managed parameters"),
             }
         }
     }
 
-    /// A hand-over to this member has begun; its gap has not.
+    /// Raises the priority of WAL replay when a switchover to this member starts, before the outage
+    /// begins.
     async fn make_way(mut self) {
-        let mut known = None;
+        let mut handled = None;
         while self.state.changed().await.is_ok() {
             let state = Arc::clone(&self.state.borrow_and_update().state);
             let request = state.moving_request();
@@ -392,20 +396,22 @@ impl Chores {
             let Some(id) = request.map(|request| request.id.clone()) else {
                 continue;
             };
-            if known.replace(id.clone()) != Some(id)
+            if handled.replace(id.clone()) != Some(id)
                 && let Err(error) = self.postgres.hasten_replay().await
             {
-                tracing::debug!(%error, "replay keeps its priority");
+                tracing::debug!(%error, "could not raise the priority of WAL replay");
             }
         }
     }
 
-    /// A member can be rewound from this primary only after its first checkpoint [D8].
+    /// Runs a checkpoint in each new epoch: `pg_rewind` can use this primary as its source only
+    /// after one.
     async fn checkpoint_each_epoch(mut self) {
         loop {
             let epoch = self.serving_epoch();
             if let Some(epoch) = epoch.filter(|epoch| *epoch > self.findings.checkpointed()) {
-                // It writes all at once, and the clients that come back now want the disk as well.
+                // The checkpoint is immediate and would compete for the disk with reconnecting
+                // clients.
                 sleep(CLIENTS_FIRST).await;
                 match self.postgres.checkpoint(CHECKPOINT_LIMIT).await {
                     Ok(()) if self.serving_epoch() == Some(epoch) => {
@@ -425,28 +431,28 @@ impl Chores {
         }
     }
 
-    /// The epoch this member is primary of, if it is, and may be copied from.
+    /// The epoch in which this member is the primary and can serve as a source, if any.
     pub(super) fn serving_epoch(&self) -> Option<Epoch> {
         let seen = self.seen.borrow();
         let PostgresStatus::Primary(primary) = &*seen else {
             return None;
         };
         let applied = self.state.borrow();
-        let reign = applied.state.granted()?;
-        // In `strict` one that is not open yet may wait for a member that must be rewound first.
+        let epoch_state = applied.state.granted()?;
+        // In `strict` mode, activation may wait for a member that must be rewound first.
         let is_strict = applied.state.settings.mode == Mode::Strict;
-        let is_due = reign.is_activated || is_strict && reign.fork.is_some();
-        (is_due && reign.holder == self.me && reign.timeline == primary.timeline)
-            .then_some(reign.epoch)
+        let is_due = epoch_state.is_activated || is_strict && epoch_state.fork.is_some();
+        (is_due && epoch_state.holder == self.me && epoch_state.timeline == primary.timeline)
+            .then_some(epoch_state.epoch)
     }
 }
 
-/// Free bytes of the volume of `path`, for an ordinary user.
+/// Bytes available to an unprivileged user on the volume of `path`.
 fn free_bytes(path: &std::path::Path) -> Option<u64> {
-    room(path).map(|room| room.free)
+    room(path).map(|space| space.free)
 }
 
-/// The volume of `path`.
+/// Free and total bytes of the volume of `path`.
 pub(super) fn room(path: &std::path::Path) -> Option<WalRoom> {
     let volume = rustix::fs::statvfs(path).ok()?;
     Some(WalRoom {

@@ -29,7 +29,7 @@ impl Chores {
                     self.reset_commit_probe();
                     (self.postgres.sql_refusal(), ON_STANDBY)
                 }
-                // The last commit grows older, which is what the probe limit is for [H6].
+                // Let the last successful commit age, so that the probe limit eventually triggers.
                 PostgresStatus::Unresponsive {
                     was_primary: true, ..
                 } => continue,
@@ -49,7 +49,7 @@ impl Chores {
                     self.findings
                         .set_check(SQL_ACCESS, Some(CheckResult::failed(message, remedy)));
                 }
-                // One terminated session is no problem.
+                // A single terminated session is not a problem.
                 Some(_) => {}
             }
             was_refused = refusal.is_some();
