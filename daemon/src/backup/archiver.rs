@@ -1,8 +1,8 @@
-//! PostgreSQL's archiver hands a file's name over a socket; it is told "ok" once the file is in the
-//! repository. Files that wait behind it are sent meanwhile, so that a backlog is not sent one by one.
+//! Serves `archive_command`: receives a WAL file name on a socket and answers "ok" once the file is
+//! in the repository. Files waiting behind it are uploaded concurrently.
 //!
-//! Nothing is archived without an epoch: what a server writes that was never granted one must not
-//! reach the repository [hazards C11].
+//! Archiving requires an epoch: WAL from a server that was never granted one must not reach the
+//! repository.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,34 +23,35 @@ use super::requests::{self, Request};
 use super::require_own;
 use super::teller::Teller;
 
-/// `archive_command` for this socket. pgBackRest takes no backup where its name is not in it.
+/// The `archive_command` for this socket. pgBackRest refuses to take a backup unless the command
+/// contains its name.
 pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
     let word = |path: &Path| word(&path.display().to_string());
-    let with = match pgbackrest::is_place(repository) {
+    let suffix = match pgbackrest::is_place(repository) {
         true => " --with pgbackrest",
         false => "",
     };
-    format!("{} push --socket {}{with} %f", word(program), word(socket))
+    format!("{} push --socket {}{suffix} %f", word(program), word(socket))
 }
 
-/// The task's parts.
+/// The task that archives WAL files.
 pub struct Archiver {
-    /// Where to.
+    /// The destination repository.
     pub shelf: Arc<Verifier>,
-    /// Who is told how it goes.
+    /// Receives the results.
     pub teller: Arc<Teller>,
-    /// Where it listens.
+    /// The socket to listen on.
     pub socket: PathBuf,
     /// `pg_wal`.
     pub directory: PathBuf,
-    /// The durable record: under which epoch the server was promoted.
+    /// The durable record, which holds the epoch in which the server was promoted.
     pub durable: DurableRecord,
-    /// The truth: which database this is.
+    /// The latest status, which holds the system identifier.
     pub board: watch::Receiver<Arc<Board>>,
 }
 
 impl Archiver {
-    /// Runs until `shutdown`; PostgreSQL asks again afterwards.
+    /// Runs until `shutdown`; PostgreSQL retries any unanswered request.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
         let listener = tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => return,
@@ -67,12 +68,12 @@ impl Archiver {
             request.reply(&outcome).await;
             match outcome {
                 Ok(()) => failure.clear(),
-                Err(why) => {
-                    self.teller.failed(&why);
-                    if failure != why {
-                        tracing::warn!(why, "a file of WAL could not be archived");
+                Err(error) => {
+                    self.teller.failed(&error);
+                    if failure != error {
+                        tracing::warn!(error, "could not archive a WAL file");
                     }
-                    failure = why;
+                    failure = error;
                 }
             }
         }
@@ -98,7 +99,7 @@ impl Archiver {
         }
         let state = Arc::clone(&self.board.borrow().state);
         let database = state.system_identifier;
-        let database = database.ok_or("which database this is is not known yet")?;
+        let database = database.ok_or("the cluster's system identifier is not known yet")?;
         require_own(&state, self.shelf.place())?;
         Ok(Sender {
             repository: self.shelf.repository().await?,

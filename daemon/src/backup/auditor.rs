@@ -1,5 +1,7 @@
-//! Looks at the archive all the time: does it lead from the oldest backup to now, without a hole? One member does, the
-//! one that would verify, and tells it in its report; nothing is replicated, and nobody waits for it.
+//! Periodically checks that the WAL archive has no gap from the oldest backup to the present.
+//!
+//! One member, the one that also runs verifications, does this and includes the result in its
+//! report. The result is not replicated, and nothing waits for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,24 +18,24 @@ use super::cataloguer::Tidings;
 use super::programs::Programs;
 use super::{now_unix_ms, require_own};
 
-/// Whether it is due is asked this often.
+/// Interval for checking whether an audit is due.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Its parts.
+/// The task that audits the WAL archive.
 pub struct Auditor {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// Looks.
+    /// Runs the audit.
     pub programs: Programs,
-    /// The truth, and what others have found.
+    /// The latest status, including other members' audits.
     pub board: watch::Receiver<Arc<Board>>,
-    /// This host's clock.
+    /// This host's boot clock.
     pub clock: fn() -> Moment,
-    /// From one look to the next.
+    /// Interval between audits.
     pub interval: Duration,
-    /// Where it is told.
+    /// Publishes the latest result.
     pub told: watch::Sender<Option<ArchiveAudit>>,
-    /// What the catalogue is to learn.
+    /// Queue for the backups found, which update the catalog.
     pub tidings: Arc<Tidings>,
 }
 
@@ -47,35 +49,36 @@ impl Auditor {
     }
 
     async fn look(&self) {
-        // What was archived stays archived, also when the primary's daemon is new and does not know it any more. By
-        // name: timelines first, then positions.
+        // Remember the latest archived segment, because a restarted daemon on the primary forgets
+        // it. Names sort by timeline, then by position.
         let mut archived: Option<String> = None;
         loop {
             tokio::time::sleep(LOOK_EVERY.min(self.interval)).await;
-            let board = Arc::clone(&self.board.borrow());
-            if let Some(database) = self.due(&board) {
-                let now = board.newest_archived().filter(|name| is_segment(name));
-                archived = archived.max(now.map(str::to_owned));
+            let status = Arc::clone(&self.board.borrow());
+            if let Some(database) = self.due(&status) {
+                let newest = status.newest_archived().filter(|name| is_segment(name));
+                archived = archived.max(newest.map(str::to_owned));
                 let found = self.programs.audit(database, archived.as_deref()).await;
-                self.tell(found.map(|(found, there)| {
-                    self.tidings.found(&board.state.catalogue, there);
+                self.tell(found.map(|(found, backups)| {
+                    self.tidings.found(&status.state.catalogue, backups);
                     found
                 }));
             }
         }
     }
 
-    /// The database to look at, when it is time and this member's turn.
-    fn due(&self, board: &Board) -> Option<u64> {
-        let database = board.state.system_identifier?;
+    /// The system identifier to audit, if an audit is due and this member is responsible.
+    fn due(&self, status: &Board) -> Option<u64> {
+        let database = status.state.system_identifier?;
         let now = unix_ms();
         let interval = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
-        let looked = [self.own(), board.audit().map(|(_, it)| it)];
-        let looked = looked.iter().flatten().map(|it| it.looked_unix_ms).max();
-        // Clocks differ: what was looked at in the future was looked at now.
-        let is_due = looked.is_none_or(|at| now.abs_diff(at) >= interval);
-        let is_own = require_own(&board.state, &self.programs.repository).is_ok();
-        let is_mine = || board.look((self.clock)(), backups::auditor).as_ref() == Some(&self.me);
+        let last_audit = [self.own(), status.audit().map(|(_, audit)| audit)];
+        let last_audit = last_audit.iter().flatten().map(|audit| audit.looked_unix_ms).max();
+        // Clocks differ between hosts, so an audit time in the future counts by its distance from
+        // now.
+        let is_due = last_audit.is_none_or(|at| now.abs_diff(at) >= interval);
+        let is_own = require_own(&status.state, &self.programs.repository).is_ok();
+        let is_mine = || status.look((self.clock)(), backups::auditor).as_ref() == Some(&self.me);
         (is_due && is_own && is_mine()).then_some(database)
     }
 
@@ -92,19 +95,19 @@ impl Auditor {
         };
         match found {
             Ok(found) => {
-                let missing = |it: &ArchiveAudit| it.found.as_ref().map_or(0, |it| it.missing);
+                let missing = |audit: &ArchiveAudit| audit.found.as_ref().map_or(0, |audit| audit.missing);
                 if found.missing > 0 && missing(&before) != found.missing {
                     let names = found.names.join(", ");
                     let missing = found.missing;
-                    tracing::warn!(missing, names, "the archive has a hole");
+                    tracing::warn!(missing, names, "the WAL archive has a gap");
                 }
                 audit.found = Some(found);
             }
-            Err(why) => {
-                if before.failure.as_ref() != Some(&why) {
-                    tracing::warn!(why, "the archive could not be looked at");
+            Err(error) => {
+                if before.failure.as_ref() != Some(&error) {
+                    tracing::warn!(error, "could not audit the WAL archive");
                 }
-                audit.failure = Some(why);
+                audit.failure = Some(error);
             }
         }
         self.told.send_replace(Some(audit));

@@ -1,4 +1,4 @@
-//! Files of WAL that are sent before PostgreSQL's archiver asks for them: it names one at a time, and waits for it.
+//! Uploads WAL files ahead of PostgreSQL's archiver, which requests them one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,12 +12,12 @@ use tokio::task::JoinHandle;
 
 use crate::telemetry;
 
-/// So many files are on their way besides the one that is asked for.
+/// Maximum number of files queued ahead of the requested one.
 const MOST: usize = 8;
-/// So many at once: compressing one keeps a processor busy, and a store that is far away takes its time.
+/// Concurrent uploads: compression occupies a CPU, and a remote store adds latency.
 const AT_ONCE: usize = 4;
 
-/// What a file is stored under.
+/// Uploads WAL files for one database and epoch.
 #[derive(Clone)]
 pub(super) struct Sender {
     pub repository: Repository,
@@ -28,16 +28,16 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Stores one file.
+    /// Uploads one file.
     pub async fn send(&self, name: &WalName) -> Result<Put, Error> {
         let path = self.directory.join(name.as_str());
         let pushed = wal::push(&self.repository, self.database, self.epoch, name, &path).await?;
-        tracing::debug!(name = name.as_str(), put = ?pushed, "archived");
+        tracing::debug!(name = name.as_str(), is_new = matches!(pushed, Put::Stored), "archived a WAL file");
         Ok(pushed)
     }
 }
 
-/// What is sent already, or on its way.
+/// The files already uploaded or in progress.
 pub(super) struct Backlog {
     under_way: BTreeMap<WalName, JoinHandle<()>>,
     sent: Arc<Mutex<BTreeSet<WalName>>>,
@@ -57,33 +57,34 @@ impl Backlog {
         self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends the history of this segment's timeline, and what waits behind it.
-    pub fn go_on_after(&mut self, name: &WalName, sender: &Sender) {
+    /// Starts uploading the history file of this segment's timeline and the segments waiting behind
+    /// it.
+    pub fn go_on_after(&mut self, name: &WalName, uploader: &Sender) {
         self.under_way.retain(|_, task| !task.is_finished());
         let mut next = Vec::new();
-        // Looking through everything that waits is not worth one more.
+        // Scan `archive_status` only when there is capacity for several more files.
         if self.under_way.len() <= MOST / 2 {
-            next.extend(history_of(name, &sender.directory));
-            next.extend(waiting(name, &sender.directory));
+            next.extend(history_of(name, &uploader.directory));
+            next.extend(waiting(name, &uploader.directory));
         }
-        next.retain(|it| !self.under_way.contains_key(it) && !self.sent().contains(it));
+        next.retain(|file| !self.under_way.contains_key(file) && !self.sent().contains(file));
         next.truncate(MOST - self.under_way.len());
         for name in next {
-            let (sender, sent, turns) = (sender.clone(), self.sent.clone(), self.turns.clone());
-            let of = name.clone();
+            let (uploader, sent, permits) = (uploader.clone(), self.sent.clone(), self.turns.clone());
+            let file_name = name.clone();
             let task = tokio::spawn(async move {
-                let _turn = turns.acquire().await;
-                match sender.send(&of).await {
+                let _permit = permits.acquire().await;
+                match uploader.send(&file_name).await {
                     Ok(_) => drop(
                         sent.lock()
                             .unwrap_or_else(PoisonError::into_inner)
-                            .insert(of),
+                            .insert(file_name),
                     ),
-                    // Asked for by its name later, and told then.
+                    // PostgreSQL requests the file later, and the error is reported then.
                     Err(error) => tracing::debug!(
-                        name = of.as_str(),
+                        name = file_name.as_str(),
                         why = telemetry::chain(&error),
-                        "not archived ahead"
+                        "could not archive a WAL file in advance"
                     ),
                 }
             });
@@ -91,15 +92,16 @@ impl Backlog {
         }
     }
 
-    /// Waits for the history of this segment's timeline, if it is on its way: nobody gets to a segment without it.
-    pub async fn finish_history_of(&mut self, name: &WalName, sender: &Sender) {
-        let history = history_of(name, &sender.directory);
-        if let Some(task) = history.and_then(|it| self.under_way.remove(&it)) {
+    /// Waits for an upload of this segment's timeline history, without which recovery cannot reach
+    /// the segment.
+    pub async fn finish_history_of(&mut self, name: &WalName, uploader: &Sender) {
+        let history = history_of(name, &uploader.directory);
+        if let Some(task) = history.and_then(|file| self.under_way.remove(&file)) {
             let _ = task.await;
         }
     }
 
-    /// Whether this one is sent already; waits when it is on its way.
+    /// Whether the file is already uploaded; waits if it is in progress.
     pub async fn has_sent(&mut self, name: &WalName) -> bool {
         if let Some(task) = self.under_way.remove(name) {
             let _ = task.await;
@@ -108,16 +110,16 @@ impl Backlog {
     }
 }
 
-/// The history of a segment's timeline, once in this process: PostgreSQL has archived it when the timeline began, and
-/// this may be another repository since.
+/// The history file of a segment's timeline. It is uploaded again by each daemon process, because
+/// the repository may have changed since PostgreSQL archived it.
 fn history_of(name: &WalName, directory: &Path) -> Option<WalName> {
     let timeline = name.as_str().get(..8).filter(|_| name.is_segment())?;
     let history = WalName::parse(&format!("{timeline}.history")).ok()?;
-    let is_there = directory.join(history.as_str()).is_file();
-    is_there.then_some(history)
+    let exists = directory.join(history.as_str()).is_file();
+    exists.then_some(history)
 }
 
-/// What waits to be archived after `name`, oldest first.
+/// The segments ready for archiving after `name`, oldest first.
 fn waiting(name: &WalName, directory: &Path) -> Vec<WalName> {
     let entries = std::fs::read_dir(directory.join("archive_status"));
     let mut names: Vec<WalName> = entries
@@ -129,7 +131,7 @@ fn waiting(name: &WalName, directory: &Path) -> Vec<WalName> {
         .filter(|other| other > name && other.is_segment())
         .collect();
     names.sort();
-    // Some of them are on their way.
+    // Keep extra names, because some are already in progress.
     names.truncate(2 * MOST);
     names
 }

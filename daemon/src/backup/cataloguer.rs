@@ -1,5 +1,5 @@
-//! Tells the truth which backups there are: each that was taken here, and all that a look into the repository has found. So
-//! `clusterctl backup list` has an answer where the repository may only be written to, or is away.
+//! Records the list of backups in the replicated catalog: those taken here and those found by an
+//! audit. This lets `clusterctl backup list` work when the repository is write-only or unreachable.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,10 +12,10 @@ use tokio::sync::{Notify, watch};
 use crate::board::{Board, Propose};
 use crate::telemetry;
 
-/// What could not be told is told again after this.
+/// Delay before retrying a failed update.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// What is to be told, in its order.
+/// Queue of pending catalog updates.
 #[derive(Debug, Default)]
 pub struct Tidings {
     waiting: Mutex<VecDeque<Change>>,
@@ -30,7 +30,7 @@ struct Change {
 }
 
 impl Tidings {
-    /// One was stored here.
+    /// Queues a backup that this member has stored.
     pub fn stored(&self, backup: CataloguedBackup) {
         self.add(Change {
             stored: vec![backup],
@@ -38,13 +38,14 @@ impl Tidings {
         });
     }
 
-    /// These are all there are. `known`: the catalogue from before the look; what was told meanwhile stays.
-    pub fn found(&self, known: &[CataloguedBackup], there: Vec<CataloguedBackup>) {
-        let is_there = |id: &str| there.iter().any(|it| it.id == id);
-        let gone = known.iter().filter(|it| !is_there(&it.id));
-        let gone = gone.map(|it| it.id.clone()).collect();
-        let newest = there.len().saturating_sub(BACKUPS_KEPT);
-        let stored = there.iter().skip(newest).filter(|it| !known.contains(it));
+    /// Queues the difference between the repository's `listed` backups and `known`, the catalog
+    /// from before the listing. Entries added since then are kept.
+    pub fn found(&self, known: &[CataloguedBackup], listed: Vec<CataloguedBackup>) {
+        let is_listed = |id: &str| listed.iter().any(|backup| backup.id == id);
+        let gone = known.iter().filter(|backup| !is_listed(&backup.id));
+        let gone = gone.map(|backup| backup.id.clone()).collect();
+        let newest = listed.len().saturating_sub(BACKUPS_KEPT);
+        let stored = listed.iter().skip(newest).filter(|backup| !known.contains(backup));
         let stored = stored.cloned().collect();
         self.add(Change { stored, gone });
     }
@@ -65,18 +66,18 @@ impl Tidings {
     }
 }
 
-/// The task's parts.
+/// The task that proposes catalog updates.
 pub struct Cataloguer {
-    /// What is to be told.
+    /// The pending updates.
     pub tidings: Arc<Tidings>,
-    /// The truth.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// The way to the leader.
+    /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
 }
 
 impl Cataloguer {
-    /// Runs until `shutdown`. What was not told by then the next look into the repository finds.
+    /// Runs until `shutdown`. The next audit recovers any update that was still pending.
     pub async fn run(self, mut shutdown: watch::Receiver<bool>) {
         tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => {}
@@ -97,20 +98,20 @@ impl Cataloguer {
         }
     }
 
-    /// Whether the truth has it.
+    /// Proposes one change and returns whether it was applied.
     async fn tell(&self, Change { stored, gone }: Change) -> bool {
-        // A member of an earlier version would stop at what it does not know.
+        // A member of an older version would stop at the unknown command.
         if !self.board.borrow().know_catalogue() {
             return false;
         }
-        let told = self
+        let result = self
             .propose
             .propose(Command::TellBackups { stored, gone })
             .await;
-        if let Err(error) = &told {
+        if let Err(error) = &result {
             let why = telemetry::chain(error);
-            tracing::debug!(why, "the catalogue of backups could not be told yet");
+            tracing::debug!(why, "could not update the backup catalog; will retry");
         }
-        told.is_ok()
+        result.is_ok()
     }
 }

@@ -1,5 +1,7 @@
-//! Keeps other repositories as copies of the cluster's. One member does, the one that looks at the archive; nothing is
-//! replicated, and nobody waits for it.
+//! Mirrors the cluster's repository to other repositories.
+//!
+//! The member that audits the archive does this. The result is not replicated, and nothing waits
+//! for it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,30 +18,30 @@ use crate::board::{Board, RepositoryCopy};
 use super::programs::Programs;
 use super::{now_unix_ms, require_own};
 
-/// Where to, and how often.
+/// A mirror's destination and schedule.
 #[derive(Clone, Debug)]
 pub struct CopyTo {
-    /// The other repository.
+    /// The destination repository.
     pub repository: String,
-    /// With what it is written.
+    /// Credentials for writing to it.
     pub credentials: Option<PathBuf>,
-    /// From the end of one copying to the next.
+    /// Delay between the end of one run and the start of the next.
     pub interval: Duration,
 }
 
-/// Its parts.
+/// The task that maintains the mirrors.
 pub struct Copier {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// Copies.
+    /// Runs the copy.
     pub programs: Programs,
-    /// Where to.
+    /// The configured mirrors.
     pub copies: Vec<CopyTo>,
-    /// The truth.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// This host's clock.
+    /// This host's boot clock.
     pub clock: fn() -> Moment,
-    /// Where it is told; only what this member does.
+    /// Publishes the state of the mirrors that this member maintains.
     pub told: watch::Sender<Vec<RepositoryCopy>>,
 }
 
@@ -56,24 +58,24 @@ impl Copier {
     async fn keep(&self, to: &CopyTo) {
         loop {
             tokio::time::sleep(to.interval).await;
-            let board = Arc::clone(&self.board.borrow());
-            match self.due(&board) {
+            let status = Arc::clone(&self.board.borrow());
+            match self.due(&status) {
                 Some(database) => {
                     let copied = self.programs.copy(database, to).await;
                     self.tell(to, copied.err());
                 }
                 None => self
                     .told
-                    .send_modify(|all| all.retain(|it| it.repository != to.repository)),
+                    .send_modify(|all| all.retain(|mirror| mirror.repository != to.repository)),
             }
         }
     }
 
-    /// The database, when it is this member's turn.
-    fn due(&self, board: &Board) -> Option<u64> {
-        let is_own = require_own(&board.state, &self.programs.repository).is_ok();
-        let is_mine = || board.look((self.clock)(), backups::auditor).as_ref() == Some(&self.me);
-        board
+    /// The system identifier to mirror, if this member is responsible.
+    fn due(&self, status: &Board) -> Option<u64> {
+        let is_own = require_own(&status.state, &self.programs.repository).is_ok();
+        let is_mine = || status.look((self.clock)(), backups::auditor).as_ref() == Some(&self.me);
+        status
             .state
             .system_identifier
             .filter(|_| is_own && is_mine())
@@ -82,21 +84,21 @@ impl Copier {
     fn tell(&self, to: &CopyTo, failure: Option<String>) {
         let now = u64::try_from(now_unix_ms()).unwrap_or(0);
         self.told.send_modify(|all| {
-            let before = all.iter().position(|it| it.repository == to.repository);
-            let before = before.map(|place| all.remove(place));
-            let was = before.as_ref().and_then(|it| it.failure.as_ref());
-            if let Some(why) = &failure
-                && was != Some(why)
+            let before = all.iter().position(|mirror| mirror.repository == to.repository);
+            let before = before.map(|index| all.remove(index));
+            let previous_failure = before.as_ref().and_then(|mirror| mirror.failure.as_ref());
+            if let Some(error) = &failure
+                && previous_failure != Some(error)
             {
                 tracing::warn!(
                     repository = to.repository,
-                    why,
-                    "the repository is not copied"
+                    error,
+                    "could not update the repository copy"
                 );
             }
             let copied = match failure {
                 None => Some(now),
-                Some(_) => before.as_ref().and_then(|it| it.copied_unix_ms),
+                Some(_) => before.as_ref().and_then(|mirror| mirror.copied_unix_ms),
             };
             all.push(RepositoryCopy {
                 repository: to.repository.clone(),

@@ -1,28 +1,28 @@
-//! Up to which moment everything is in the repository: a position that was flushed by a moment, and a
-//! segment that ends behind it.
+//! Computes the latest recoverable time by matching timestamped flush positions against the
+//! archived WAL.
 
 use std::collections::VecDeque;
 
 use cluster_core::model::{Lsn, TimelineId};
 
-/// So many samples are kept: more than an hour at one a second; then every other one is forgotten, and
-/// fewer are taken. That makes the answer older, never too new.
+/// Maximum number of samples; over an hour at one per second. Beyond it, every other sample is
+/// dropped and sampling slows down, which can make the result older but never newer.
 const MOST: usize = 4096;
 
-/// What one reign has flushed when, and how much of it is archived.
+/// Flush positions over time on one timeline, and how far that timeline is archived.
 #[derive(Debug, Default)]
 pub struct Coverage {
     timeline: Option<TimelineId>,
     samples: VecDeque<(u64, Lsn)>,
-    /// At least so long between two samples. Unit: milliseconds.
+    /// Minimum interval between two samples, in milliseconds.
     step_ms: u64,
     end: Lsn,
     recoverable: Option<u64>,
 }
 
 impl Coverage {
-    /// Whatever was committed before `at_ms` lies before `flushed`. Another timeline begins anew: what is
-    /// archived of it is not known yet.
+    /// Records that everything committed before `at_ms` precedes `flushed`. A new timeline resets
+    /// the state, because it is not yet known how much of it is archived.
     pub fn note(&mut self, timeline: TimelineId, at_ms: u64, flushed: Lsn) {
         if self.timeline != Some(timeline) {
             *self = Coverage {
@@ -44,7 +44,7 @@ impl Coverage {
         }
     }
 
-    /// Every segment of the timeline up to `end` is in the repository.
+    /// Records that every segment of the timeline up to `end` is in the repository.
     pub fn archived(&mut self, timeline: TimelineId, end: Lsn) {
         if self.timeline == Some(timeline) {
             self.end = self.end.max(end);
@@ -52,23 +52,24 @@ impl Coverage {
         }
     }
 
-    /// What lies between two positions of the timeline is in the repository; it counts when everything before does.
+    /// Records that a WAL range is in the repository. It counts only if everything before it is
+    /// too.
     pub fn streamed(&mut self, timeline: TimelineId, from: Lsn, to: Lsn) {
         if from <= self.end {
             self.archived(timeline, to);
         }
     }
 
-    /// Everything committed before this moment is in the repository; none when that is not known.
+    /// The time before which every commit is in the repository, if known.
     pub fn recoverable(&self) -> Option<u64> {
         self.recoverable
     }
 
     fn thin(&mut self) {
-        let mut place = 0;
+        let mut index = 0;
         self.samples.retain(|_| {
-            place += 1;
-            place % 2 == 1
+            index += 1;
+            index % 2 == 1
         });
         if let (Some((first, _)), Some((last, _))) = (self.samples.front(), self.samples.back()) {
             self.step_ms = last.saturating_sub(*first) / (MOST as u64 / 2);

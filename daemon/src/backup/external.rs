@@ -1,4 +1,4 @@
-//! The operator's own archiver: the commands that wrap it, and the epoch check that it must pass.
+//! Wraps a user-supplied archiver so that it archives only in a granted epoch.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,16 +49,16 @@ fn wrapper(archiver: &ExternalArchiver) -> String {
 pub async fn check_epochs(
     socket: PathBuf,
     durable: DurableRecord,
-    board: watch::Receiver<Arc<Board>>,
+    status: watch::Receiver<Arc<Board>>,
 ) {
     let listener = requests::listen(&socket).await;
     let check = |name: &WalName| {
-        let board = board.borrow();
-        let newest = board
+        let status = status.borrow();
+        let newest = status
             .state
             .reign
             .as_ref()
-            .filter(|epoch| epoch.holder == board.me);
+            .filter(|epoch| epoch.holder == status.me);
         match newest.filter(|epoch| epoch.epoch == durable.get().promoted) {
             Some(epoch) if timeline_of(name) <= Some(epoch.timeline) => Ok(()),
             _ => Err("this server was not granted the current epoch".to_owned()),

@@ -26,31 +26,31 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
 pub(super) async fn run(verifier: Arc<Verifier>, durable: DurableRecord) {
-    let mut boards = verifier.board.clone();
+    let mut statuses = verifier.board.clone();
     let (mut done, mut failure) = (None, String::new());
-    while boards.changed().await.is_ok() {
-        let board = Arc::clone(&boards.borrow_and_update());
-        let restore = board.state.restore.as_ref();
+    while statuses.changed().await.is_ok() {
+        let status = Arc::clone(&statuses.borrow_and_update());
+        let restore = status.state.restore.as_ref();
         let Some(restore) =
             restore.filter(|restore| matches!(restore.stage, RestoreStage::Turned { .. }))
         else {
             continue;
         };
-        // It starts before the directory is moved, because `confirm` may follow that at once.
+        // Start before the directory is moved, because `confirm` may follow the move immediately.
         let record = durable.get();
         let (epoch, directory) = match record.aside.filter(|aside| aside.restore == restore.id) {
             Some(aside) => (
                 aside.promoted,
                 verifier.postgres.aside_place().join("pg_wal"),
             ),
-            None if matches!(board.own.postgres, PostgresStatus::Primary(_)) => continue,
+            None if matches!(status.own.postgres, PostgresStatus::Primary(_)) => continue,
             None => (record.promoted, verifier.postgres.wal_directory()),
         };
         let job = Some((restore.id.clone(), directory.clone()));
         if done == job {
             continue;
         }
-        match upload(&verifier, &board.state, epoch, &directory).await {
+        match upload(&verifier, &status.state, epoch, &directory).await {
             Ok(()) => done = job,
             Err(error) => {
                 let why = format!("{error:#}");
@@ -62,7 +62,7 @@ pub(super) async fn run(verifier: Arc<Verifier>, durable: DurableRecord) {
                 }
                 failure = why;
                 tokio::time::sleep(RETRY_INTERVAL).await;
-                boards.mark_changed();
+                statuses.mark_changed();
             }
         }
     }
@@ -118,7 +118,7 @@ impl Pending {
     fn read(directory: &Path, timeline: TimelineId) -> Result<Pending> {
         let mut names = BTreeSet::new();
         for entry in
-            fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))?
+            fs::read_dir(directory).with_context(|| format!("could not list {}", directory.display()))?
         {
             names.extend(WalName::parse(&entry?.file_name().to_string_lossy()));
         }

@@ -1,5 +1,5 @@
-//! Does what the leader names this member for (takes, verifies, prunes backups), and tells how it ended. What a killed
-//! daemon was at is told as failed by the next one.
+//! Runs the scheduled backups, verifications and prunes that the leader assigns to this member, and
+//! reports their outcome. A run interrupted by a daemon restart is reported as failed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,35 +16,35 @@ use super::programs::Programs;
 use super::require_own;
 use super::taker::Backups;
 
-/// The end of a backup that could not be told is told again after this.
+/// Delay before retrying to report an outcome.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Its parts.
+/// Runs the scheduled jobs assigned to this member.
 #[derive(Clone)]
 pub struct Keeper {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// The life of this daemon.
+    /// Random id of this daemon process.
     pub daemon_start: String,
-    /// Takes them.
+    /// Takes backups.
     pub backups: Backups,
-    /// Verifies and prunes them.
+    /// Verifies and prunes backups.
     pub programs: Programs,
-    /// The truth.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// Whether the truth here is not older than this process.
+    /// Whether this member has applied everything that was committed when it started.
     pub is_current: watch::Receiver<bool>,
-    /// The way to the leader.
+    /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
 }
 
 impl Keeper {
-    /// Begins to look, beside everything else about backups: for each kind by itself, as a long verification holds up
-    /// no backup.
+    /// Spawns one task per kind of job on the backup runtime, so that a long verification does not
+    /// delay a backup.
     pub fn start(self, shutdown: watch::Receiver<bool>) {
-        let beside = self.backups.beside.clone();
+        let runtime = self.backups.beside.clone();
         for kind in RunKind::ALL {
-            beside.spawn(self.clone().run(kind, shutdown.clone()));
+            runtime.spawn(self.clone().run(kind, shutdown.clone()));
         }
     }
 
@@ -57,36 +57,36 @@ impl Keeper {
 
     async fn look(&self, kind: RunKind) {
         let mut current = self.is_current.clone();
-        if current.wait_for(|is| *is).await.is_err() {
+        if current.wait_for(|is_current| *is_current).await.is_err() {
             return;
         }
-        let mut board = self.board.clone();
-        // How the newest one ended, until the truth has it: nothing is taken twice.
-        let mut known: Option<(u64, BackupOutcome)> = None;
+        let mut statuses = self.board.clone();
+        // Keep the last outcome until it appears in the cluster state, so that no job runs twice.
+        let mut last_outcome: Option<(u64, BackupOutcome)> = None;
         loop {
-            let seen = Arc::clone(&board.borrow_and_update());
-            let open = seen.state.open_run(kind);
-            let pause = match open.filter(|run| run.taker == self.me) {
+            let status = Arc::clone(&statuses.borrow_and_update());
+            let open = status.state.open_run(kind);
+            let failure = match open.filter(|run| run.taker == self.me) {
                 None => None,
                 Some(run) => {
-                    let outcome = match known.take() {
+                    let outcome = match last_outcome.take() {
                         Some((index, outcome)) if index == run.index => outcome,
-                        Some(_) | None => self.perform(&seen.state, run).await,
+                        Some(_) | None => self.perform(&status.state, run).await,
                     };
-                    let told = self.tell(run.index, &outcome).await;
-                    known = Some((run.index, outcome));
-                    told.err()
+                    let result = self.tell(run.index, &outcome).await;
+                    last_outcome = Some((run.index, outcome));
+                    result.err()
                 }
             };
-            match pause {
+            match failure {
                 None => {
-                    if board.changed().await.is_err() {
+                    if statuses.changed().await.is_err() {
                         return;
                     }
                 }
-                Some(why) => {
-                    let what = kind.word();
-                    tracing::warn!(what, why, "how it ended could not be told yet");
+                Some(error) => {
+                    let job = kind.word();
+                    tracing::warn!(job, error, "could not report the outcome of a scheduled job; will retry");
                     tokio::time::sleep(AGAIN).await;
                 }
             }
@@ -95,7 +95,7 @@ impl Keeper {
 
     async fn perform(&self, state: &ClusterState, run: &BackupRun) -> BackupOutcome {
         if run.daemon_start != self.daemon_start {
-            let why = format!("clusterd of {} ended while it was at it", self.me);
+            let why = format!("clusterd on {} stopped during the run", self.me);
             return BackupOutcome::Failed { why };
         }
         let outcome = match run.what {
@@ -103,8 +103,8 @@ impl Keeper {
             RunKind::Verify | RunKind::Prune => self.run_program(state, run.what).await,
         };
         if let Some(why) = outcome.failure() {
-            let what = run.what.word();
-            tracing::warn!(what, why, "what the schedule asked for failed");
+            let job = run.what.word();
+            tracing::warn!(job, why, "scheduled job failed");
         }
         outcome
     }
@@ -119,13 +119,13 @@ impl Keeper {
         }
     }
 
-    /// Of this cluster's own database only: others may have theirs in the same repository.
+    /// Verifies or prunes only this cluster's database; other clusters may share the repository.
     async fn run_program(&self, state: &ClusterState, what: RunKind) -> BackupOutcome {
         if let Err(why) = require_own(state, &self.programs.repository) {
             return BackupOutcome::Failed { why };
         }
         let Some(database) = state.system_identifier else {
-            let why = "the cluster has no data yet".to_owned();
+            let why = "the cluster has not been bootstrapped yet".to_owned();
             return BackupOutcome::Failed { why };
         };
         let settings = &state.settings.recovery;
@@ -141,7 +141,7 @@ impl Keeper {
             member: self.me.clone(),
             outcome: outcome.clone(),
         };
-        let told = self.propose.propose(end).await;
-        told.map_err(|error| telemetry::chain(&error))
+        let result = self.propose.propose(end).await;
+        result.map_err(|error| telemetry::chain(&error))
     }
 }

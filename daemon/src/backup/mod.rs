@@ -1,8 +1,8 @@
-//! Backups and archived WAL of this member's PostgreSQL. The repository itself is package
-//! cluster-backup; here is what needs the running server and the truth.
+//! WAL archiving, backups, restores and snapshots of this member's PostgreSQL.
 //!
-//! All of it runs on a thread of its own: a repository that stands still must hold up neither the
-//! member's loop nor the daemon's start.
+//! The `cluster-backup` crate implements the repository; this module has the parts that need the
+//! running server and the cluster state. They run on a separate thread, so that a stalled
+//! repository delays neither the member loop nor startup.
 
 mod archiver;
 mod auditor;
@@ -52,117 +52,117 @@ use streamer::Streamer;
 pub use taker::{Backups, now_unix_ms};
 use teller::Teller;
 
-/// A restored cluster's database has the identifier of the one it is a copy of, and its numbers of epochs
-/// and timelines begin where that one's may have gone on: the two must not share an archive [hazards K3].
+/// Rejects the repository of the cluster that this one was restored from. Both have the same system
+/// identifier and may reuse the same epoch and timeline numbers, so they must not share an archive.
 ///
 /// # Errors
-/// In words: this repository is the old cluster's.
+/// `repository` belongs to the original cluster.
 fn require_own(state: &ClusterState, repository: &str) -> Result<(), String> {
-    let plain = |place: &str| place.trim_end_matches('/').to_owned();
+    let normalize = |location: &str| location.trim_end_matches('/').to_owned();
     let Some(origin) = &state.origin else {
         return Ok(());
     };
-    let mut foreign = origin.repositories.iter().map(|it| plain(it));
-    match foreign.any(|it| it == plain(repository)) {
+    let mut foreign = origin.repositories.iter().map(|location| normalize(location));
+    match foreign.any(|location| location == normalize(repository)) {
         false => Ok(()),
         true => Err(format!(
-            "{repository} is the repository of cluster {}, from whose snapshot {} this one was restored: \
-             give this one another ([backup] repository)",
+            "{repository} is the repository of cluster {}, from whose snapshot {} this \
+             cluster was restored; configure a different [backup] repository",
             origin.cluster, origin.snapshot
         )),
     }
 }
 
-/// Where the archiver listens.
+/// The path of the archiver's socket.
 pub fn socket(state_dir: &Path) -> PathBuf {
     state_dir.join("postgres/archive.sock")
 }
 
-/// What is needed.
+/// The inputs to `start`.
 pub struct Place {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// Where the repository is.
+    /// Location of the repository.
     pub repository: String,
-    /// What it is opened with.
+    /// Options for writing to it.
     pub options: cluster_backup::Options,
-    /// What it is read with.
+    /// Options for reading from it.
     pub read_options: cluster_backup::Options,
-    /// How often what was written since is sent; zero: with its segment only.
+    /// Interval for uploading the current partial segment; zero archives only complete segments.
     pub stream_interval: Duration,
-    /// The daemon's own directory.
+    /// The daemon's state directory.
     pub state_dir: PathBuf,
-    /// The server.
+    /// The local PostgreSQL.
     pub postgres: Postgres,
-    /// The durable record.
+    /// The durable member record.
     pub durable: DurableRecord,
-    /// The newest board.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// This host's clock.
+    /// This host's boot clock.
     pub clock: fn() -> Moment,
-    /// One copy of the server at a time, whoever wants it.
+    /// Allows only one backup or snapshot of the server at a time.
     pub turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// What runs.
+/// Handles to the running backup tasks.
 pub struct Started {
     /// Takes backups.
     pub backups: Backups,
-    /// How far the archive is, while this member is the primary.
+    /// Archiving progress, while this member is the primary.
     pub archive: watch::Receiver<Option<ArchiveReport>>,
 }
 
-/// Begins to archive.
+/// Starts the backup thread and WAL archiving.
 ///
 /// # Errors
-/// No thread.
-pub fn start(place: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<Started> {
+/// The thread or its runtime could not be created.
+pub fn start(context: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<Started> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("a runtime for backups")?;
-    let shelf = Arc::new(identity::Verifier {
-        reader: Shelf::new(place.repository.clone(), place.read_options),
-        writer: Shelf::new(place.repository, place.options),
-        postgres: place.postgres.clone(),
-        board: place.board.clone(),
+        .context("could not create the backup runtime")?;
+    let verifier = Arc::new(identity::Verifier {
+        reader: Shelf::new(context.repository.clone(), context.read_options),
+        writer: Shelf::new(context.repository, context.options),
+        postgres: context.postgres.clone(),
+        board: context.board.clone(),
         verified: tokio::sync::Mutex::default(),
     });
-    let told = watch::Sender::new(None);
-    let archive = told.subscribe();
-    let teller = Arc::new(Teller {
-        directory: place.postgres.wal_directory(),
-        board: place.board.clone(),
-        clock: place.clock,
-        told,
+    let report = watch::Sender::new(None);
+    let archive = report.subscribe();
+    let progress = Arc::new(Teller {
+        directory: context.postgres.wal_directory(),
+        board: context.board.clone(),
+        clock: context.clock,
+        told: report,
         known: Mutex::default(),
     });
-    runtime.spawn(final_wal::run(Arc::clone(&shelf), place.durable.clone()));
+    runtime.spawn(final_wal::run(Arc::clone(&verifier), context.durable.clone()));
     let archiver = Archiver {
-        teller: Arc::clone(&teller),
-        shelf: Arc::clone(&shelf),
-        socket: socket(&place.state_dir),
-        directory: place.postgres.wal_directory(),
-        durable: place.durable,
-        board: place.board.clone(),
+        teller: Arc::clone(&progress),
+        shelf: Arc::clone(&verifier),
+        socket: socket(&context.state_dir),
+        directory: context.postgres.wal_directory(),
+        durable: context.durable,
+        board: context.board.clone(),
     };
     let streamer = Streamer {
-        shelf: Arc::clone(&shelf),
-        teller: Arc::clone(&teller),
-        directory: place.postgres.wal_directory(),
+        shelf: Arc::clone(&verifier),
+        teller: Arc::clone(&progress),
+        directory: context.postgres.wal_directory(),
         durable: archiver.durable.clone(),
-        board: place.board.clone(),
-        clock: place.clock,
-        interval: place.stream_interval,
+        board: context.board.clone(),
+        clock: context.clock,
+        interval: context.stream_interval,
     };
-    let flushed = FlushWatch::of(place.postgres.clone());
+    let flushed = FlushWatch::of(context.postgres.clone());
     let backups = Backups {
-        me: place.me,
-        shelf,
-        postgres: place.postgres,
-        board: place.board,
+        me: context.me,
+        shelf: verifier,
+        postgres: context.postgres,
+        board: context.board,
         beside: runtime.handle().clone(),
-        turn: place.turn,
+        turn: context.turn,
         tidings: Arc::default(),
         meter: Arc::default(),
     };
@@ -170,14 +170,14 @@ pub fn start(place: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<St
     std::thread::Builder::new()
         .name("clusterd-backup".to_owned())
         .spawn(move || {
-            runtime.spawn(async move { teller.run().await });
+            runtime.spawn(async move { progress.run().await });
             if !streamer.interval.is_zero() {
                 runtime.spawn(streamer.run(flushed));
             }
             runtime.block_on(archiver.run(shutdown));
-            // A repository that stands still must not hold up the end.
+            // A stalled repository must not delay the exit.
             runtime.shutdown_background();
         })
-        .context("a thread for backups")?;
+        .context("could not start the backup thread")?;
     Ok(Started { backups, archive })
 }

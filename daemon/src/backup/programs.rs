@@ -1,5 +1,5 @@
-//! Verifies and prunes by running `clusterd-backup`, the program that an operator runs by hand: a copy that is tried
-//! there is a process of its own, and takes none of the daemon's memory.
+//! Runs `clusterd-backup` to verify, prune, audit, mirror and restore. As a separate process, it
+//! uses none of the daemon's memory.
 
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -17,46 +17,45 @@ use tokio::process::Command;
 use super::copier::CopyTo;
 use super::now_unix_ms;
 
-/// So many problems are kept in the replicated state; the log has all.
+/// Maximum number of problems kept in the replicated state; the log has all of them.
 const PROBLEMS_KEPT: usize = 5;
 
-/// A verification ends by itself after `verify_timeout`; one that has not so long after it is given up. Judgement:
-/// the copy has to be stopped and removed.
+/// Time beyond `verify_timeout` for a verification to stop its server and remove its copy.
 const CLEAN_UP: Duration = Duration::from_secs(600);
 
-/// A look at the archive that takes longer is given up. Judgement: it lists names, a thousand a request.
+/// Timeout for an archive audit, which only lists names, a thousand per request.
 const AUDIT_LIMIT: Duration = Duration::from_secs(600);
 
-/// A pruning that takes longer is given up. What it was at stays whole; the next one goes on.
-/// Judgement: it only lists and deletes.
+/// Timeout for a prune, which only lists and deletes. An aborted prune leaves the repository
+/// consistent, and the next one continues.
 const PRUNE_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
-/// A copying that takes longer is given up. What is there stays, and the next one goes on.
+/// Timeout for a mirror run. Copied objects are kept, and the next run continues.
 const COPY_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
-/// What the programs are given.
+/// The arguments common to all invocations of `clusterd-backup`.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// `clusterd-backup`.
+    /// Path of `clusterd-backup`.
     pub binary: PathBuf,
     /// The repository.
     pub repository: String,
-    /// Credentials that may read; none: a directory, or the host's own role.
+    /// Credentials for reading; `None` for a directory or when the host's own role is used.
     pub read_credentials: Option<PathBuf>,
-    /// Credentials that may delete.
+    /// Credentials for deleting.
     pub prune_credentials: Option<PathBuf>,
     /// The private key of an encrypted repository.
     pub identity: Option<PathBuf>,
-    /// PostgreSQL's programs.
+    /// Directory of the PostgreSQL binaries.
     pub bin_dir: PathBuf,
-    /// How this member's own server is reached.
+    /// Connection string for this member's server.
     pub server: String,
-    /// Below it a copy is tried. Nobody else uses it.
+    /// Directory reserved for verification restores.
     pub scratch: PathBuf,
 }
 
 impl Programs {
-    /// Proves the newest backup of this database.
+    /// Verifies the latest backup of this database.
     pub async fn verify(&self, database: u64, settings: &RecoverySettings) -> BackupOutcome {
         let mut command = self.command("verify", self.read_credentials.as_ref(), database);
         command.args(["--by", "schedule"]);
@@ -70,51 +69,52 @@ impl Programs {
         let timeout = format!("{}ms", settings.verify_timeout_ms);
         command.args(["--timeout", &timeout]);
         let limit = Duration::from_millis(settings.verify_timeout_ms).saturating_add(CLEAN_UP);
-        let said = match run(&mut command, limit).await {
-            Ok(said) => said,
+        let output = match run(&mut command, limit).await {
+            Ok(output) => output,
             Err(why) => return BackupOutcome::Failed { why },
         };
-        match serde_json::from_slice::<Report>(&said.stdout) {
+        match serde_json::from_slice::<Report>(&output.stdout) {
             Ok(report) => BackupOutcome::Verified(Box::new(verification(report))),
             Err(_) => BackupOutcome::Failed {
-                why: last_words(&said),
+                why: last_words(&output),
             },
         }
     }
 
-    /// Deletes what nothing of this database needs any more.
+    /// Deletes this database's backups and WAL that retention no longer requires.
     pub async fn prune(&self, database: u64, settings: &RecoverySettings) -> BackupOutcome {
         let mut command = self.command("prune", self.prune_credentials.as_ref(), database);
         command.args(["--by", "schedule"]);
         command.args(["--keep-window", &format!("{}ms", settings.keep_window_ms)]);
         command.args(["--keep-at-least", &settings.keep_at_least.to_string()]);
         command.arg("--yes").kill_on_drop(true);
-        let said = match run(&mut command, PRUNE_LIMIT).await {
-            Ok(said) if said.status.success() => said,
-            Ok(said) => {
+        let output = match run(&mut command, PRUNE_LIMIT).await {
+            Ok(output) if output.status.success() => output,
+            Ok(output) => {
                 return BackupOutcome::Failed {
-                    why: last_words(&said),
+                    why: last_words(&output),
                 };
             }
             Err(why) => return BackupOutcome::Failed { why },
         };
-        let text = String::from_utf8_lossy(&said.stdout);
+        let text = String::from_utf8_lossy(&output.stdout);
         let deleted: Vec<&str> = text
             .lines()
-            .filter(|it| it.starts_with("Deleted"))
+            .filter(|line| line.starts_with("Deleted"))
             .collect();
         BackupOutcome::Pruned {
             what: match deleted.is_empty() {
-                true => "nothing had to go".to_owned(),
+                true => "nothing to delete".to_owned(),
                 false => deleted.join(" "),
             },
         }
     }
 
-    /// Whether the archive of this database has a hole, and which backups there are. `archived`: what the primary was told is there.
+    /// Checks this database's archive for gaps and lists its backups. `archived` is the latest file
+    /// reported to the primary as archived.
     ///
     /// # Errors
-    /// In words: it could not be looked at.
+    /// The audit could not be run.
     pub async fn audit(
         &self,
         database: u64,
@@ -125,20 +125,21 @@ impl Programs {
         if let Some(name) = archived {
             command.args(["--archived", name]);
         }
-        let said = run(&mut command, AUDIT_LIMIT).await?;
-        match serde_json::from_slice::<Survey>(&said.stdout) {
+        let output = run(&mut command, AUDIT_LIMIT).await?;
+        match serde_json::from_slice::<Survey>(&output.stdout) {
             Ok(mut survey) => {
-                let there = std::mem::take(&mut survey.catalogue);
-                Ok((findings(survey), there))
+                let backups = std::mem::take(&mut survey.catalogue);
+                Ok((findings(survey), backups))
             }
-            Err(_) => Err(last_words(&said)),
+            Err(_) => Err(last_words(&output)),
         }
     }
 
-    /// Copies what is missing to another repository. Nothing is read, so no private key is needed.
+    /// Copies missing objects to another repository. Nothing is decrypted, so no private key is
+    /// needed.
     ///
     /// # Errors
-    /// In words.
+    /// The copy failed.
     pub async fn copy(&self, database: u64, to: &CopyTo) -> Result<Copied, String> {
         let mut command = Command::new(&self.binary);
         command.args(["copy", "--repository", &self.repository]);
@@ -152,24 +153,25 @@ impl Programs {
                 command.arg(flag).arg(file);
             }
         }
-        let said = run(&mut command, COPY_LIMIT).await?;
-        serde_json::from_slice(&said.stdout).map_err(|_| last_words(&said))
+        let output = run(&mut command, COPY_LIMIT).await?;
+        serde_json::from_slice(&output.stdout).map_err(|_| last_words(&output))
     }
 
-    /// Where copies for themselves are.
+    /// The directory for standalone restores.
     pub fn sandboxes(&self) -> PathBuf {
         self.scratch.with_file_name("sandbox")
     }
 
-    /// One that only reads, and makes a copy of the database as it was at `target`. `database`: none for the only one there.
+    /// Builds a command that restores the database to `target` with read-only access. `database`
+    /// may be `None` if the repository holds only one.
     pub fn restoring(
         &self,
-        verb: &str,
+        subcommand: &str,
         database: Option<u64>,
         target: &RestoreTarget,
         into: &Path,
     ) -> Command {
-        let mut command = self.command(verb, self.read_credentials.as_ref(), database);
+        let mut command = self.command(subcommand, self.read_credentials.as_ref(), database);
         match target {
             RestoreTarget::Latest => command.arg("--latest"),
             RestoreTarget::Time(at) => command.args(["--to", at]),
@@ -186,12 +188,12 @@ impl Programs {
 
     fn command(
         &self,
-        verb: &str,
+        subcommand: &str,
         credentials: Option<&PathBuf>,
         database: impl Into<Option<u64>>,
     ) -> Command {
         let mut command = Command::new(&self.binary);
-        command.args([verb, "--repository", &self.repository]);
+        command.args([subcommand, "--repository", &self.repository]);
         if let Some(database) = database.into() {
             command.args(["--database", &database.to_string()]);
         }
@@ -207,8 +209,8 @@ impl Programs {
     }
 }
 
-/// Runs it to its end. Its standard input stays open as long as somebody waits here: when this daemon is gone, it is
-/// closed, and a verification removes its copy and ends.
+/// Runs the command to completion, keeping its standard input open meanwhile. If the daemon dies,
+/// the pipe closes and a verification removes its copy and exits.
 async fn run(command: &mut Command, limit: Duration) -> Result<Output, String> {
     command.stdin(Stdio::piped());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -220,19 +222,19 @@ async fn run(command: &mut Command, limit: Duration) -> Result<Output, String> {
             .into_owned();
         format!("could not run {program}: {error}")
     })?;
-    let open = child.stdin.take();
-    let ended = tokio::time::timeout(limit, child.wait_with_output()).await;
-    drop(open);
-    match ended {
-        Ok(ended) => ended.map_err(|error| format!("could not wait for its end: {error}")),
-        Err(_) => Err(format!("it was not over after {} s", limit.as_secs())),
+    let stdin = child.stdin.take();
+    let result = tokio::time::timeout(limit, child.wait_with_output()).await;
+    drop(stdin);
+    match result {
+        Ok(result) => result.map_err(|error| format!("could not wait for clusterd-backup: {error}")),
+        Err(_) => Err(format!("clusterd-backup did not finish within {} s", limit.as_secs())),
     }
 }
 
-fn last_words(said: &Output) -> String {
-    let text = String::from_utf8_lossy(&said.stderr).trim().to_owned();
+fn last_words(output: &Output) -> String {
+    let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     match text.is_empty() {
-        true => format!("clusterd-backup ended with {}", said.status),
+        true => format!("clusterd-backup exited with {}", output.status),
         false => text,
     }
 }
@@ -243,7 +245,7 @@ fn findings(survey: Survey) -> AuditFindings {
         at_unix_ms: unix_ms(now_unix_ms()),
         backups: survey.backups as u64,
         segments: survey.segments as u64,
-        first: survey.first.map(|it| (it.backup, unix_ms(it.at_unix_ms))),
+        first: survey.first.map(|first| (first.backup, unix_ms(first.at_unix_ms))),
         missing: survey.missing as u64,
         names: survey.names,
         problems: survey.problems.into_iter().take(PROBLEMS_KEPT).collect(),
@@ -254,7 +256,7 @@ fn verification(report: Report) -> Verification {
     let problems = report.levels.iter().flat_map(|level| &level.problems);
     let problems: Vec<&String> = report.problems.iter().chain(problems).collect();
     for problem in &problems {
-        tracing::warn!(problem, "a verification found something wrong");
+        tracing::warn!(problem, "backup verification found a problem");
     }
     Verification {
         verdict: match report.verdict {

@@ -1,6 +1,8 @@
-//! Makes the copy for a restore of the whole cluster, beside the server that runs, when it is this member's turn; says
-//! beforehand what it would do; and makes copies for standbys. The work is `clusterd-backup rebuild`'s: it ends with this daemon, and the next one goes
-//! on with what is there.
+//! Restores from the repository next to the running server: for a cluster-wide restore, a
+//! standalone restore or a new standby.
+//!
+//! `clusterd-backup rebuild` does the work. It exits with the daemon, and the next daemon resumes
+//! from what is on disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,50 +29,50 @@ use crate::telemetry;
 use super::programs::Programs;
 use super::require_own;
 
-/// A step that could not be done is tried again after this.
+/// Delay before retrying a failed proposal.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// A look at the archive before anything is begun. Judgement: it lists names, and may search WAL for a transaction.
+/// Timeout for planning, which lists the archive and may search the WAL for a transaction.
 const PLAN_LIMIT: Duration = Duration::from_secs(600);
 
-/// So long the end of the archive is waited at for the target while a primary goes on archiving. Judgement: several times
-/// `archive_timeout`.
+/// How long to wait at the end of the archive for the target while a primary is still archiving;
+/// several times `archive_timeout`.
 const PATIENCE: &str = "10m";
 
-/// What was begun may stop its server in this time before it is killed.
+/// Time for the subprocess to stop its server before it is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 
-/// Says what a restore would do here.
+/// Plans restores, and runs standalone restores and copies for standbys.
 #[derive(Clone)]
 pub struct Planner {
-    /// Runs the program.
+    /// Runs `clusterd-backup`.
     pub programs: Programs,
-    /// The server.
+    /// The local PostgreSQL.
     pub postgres: Postgres,
-    /// The truth.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
 }
 
-/// The task's parts.
+/// The task that builds the data directory for a cluster-wide restore.
 pub struct Rebuilder {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// What it is done with.
+    /// Builds the restore commands.
     pub planner: Planner,
-    /// Whether the truth here is not older than this process.
+    /// Whether this member has applied everything that was committed when it started.
     pub is_current: watch::Receiver<bool>,
-    /// The way to the leader.
+    /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
-    /// Where it is told how far it is.
+    /// Publishes the current step.
     pub told: watch::Sender<Option<String>>,
 }
 
 impl Planner {
-    /// The database, when this member may make a copy of it.
+    /// The system identifier, if this member may restore from its repository.
     fn database(&self, state: &ClusterState) -> Result<u64, String> {
         require_own(state, &self.programs.repository)?;
         let known = state.system_identifier;
-        known.ok_or_else(|| "the cluster has no data yet".to_owned())
+        known.ok_or_else(|| "the cluster has not been bootstrapped yet".to_owned())
     }
 
     fn command(
@@ -87,14 +89,14 @@ impl Planner {
 
     fn command_of(
         &self,
-        verb: &str,
+        subcommand: &str,
         database: u64,
         target: &RestoreTarget,
         backup: Option<&str>,
         into: &Path,
     ) -> tokio::process::Command {
         let database = Some(database);
-        let mut command = self.programs.restoring(verb, database, target, into);
+        let mut command = self.programs.restoring(subcommand, database, target, into);
         if let Some(backup) = backup {
             command.args(["--backup", backup]);
         }
@@ -105,21 +107,21 @@ impl Planner {
 #[async_trait]
 impl RestoreControl for Planner {
     async fn plan(&self, target: &RestoreTarget, backup: Option<&str>) -> Result<Planned, String> {
-        let board = Arc::clone(&self.board.borrow());
-        let database = self.database(&board.state)?;
-        if let Some(why) = not_yet(&board, target) {
+        let status = Arc::clone(&self.board.borrow());
+        let database = self.database(&status.state)?;
+        if let Some(why) = not_yet(&status, target) {
             return Err(why);
         }
         let into = self.postgres.restored_place();
         let mut command = self.command(database, target, backup, &into);
         command.arg("--dry-run").kill_on_drop(true);
-        let said = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
-        let said = said
-            .map_err(|_| format!("no plan within {} s", PLAN_LIMIT.as_secs()))?
+        let output = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
+        let output = output
+            .map_err(|_| format!("could not plan the restore within {} s", PLAN_LIMIT.as_secs()))?
             .map_err(|error| format!("could not run clusterd-backup: {error}"))?;
-        match serde_json::from_slice(&said.stdout) {
+        match serde_json::from_slice(&output.stdout) {
             Ok(Said::Plan(planned)) => Ok(planned),
-            Ok(_) | Err(_) => Err(last_words(&said.stderr)),
+            Ok(_) | Err(_) => Err(last_words(&output.stderr)),
         }
     }
 
@@ -130,11 +132,11 @@ impl RestoreControl for Planner {
         keep_for: Duration,
         by: &str,
     ) -> Result<Standing, String> {
-        let board = Arc::clone(&self.board.borrow());
-        require_own(&board.state, &self.programs.repository)?;
-        let database = board.state.system_identifier;
-        let database = database.ok_or("the cluster has no data yet")?;
-        if let Some(why) = not_yet(&board, target) {
+        let status = Arc::clone(&self.board.borrow());
+        require_own(&status.state, &self.programs.repository)?;
+        let database = status.state.system_identifier;
+        let database = database.ok_or("the cluster has not been bootstrapped yet")?;
+        if let Some(why) = not_yet(&status, target) {
             return Err(why);
         }
         let into = self
@@ -147,49 +149,50 @@ impl RestoreControl for Planner {
         let spawned = command.spawn();
         let mut child =
             spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
-        tracing::info!(%target, by, "makes a copy for itself");
-        // Dropped here, its standard input ends, and it removes itself.
-        let heard = listen(&mut child, &watch::Sender::new(None)).await?;
-        let Heard::Stands(standing) = heard else {
-            return Err("clusterd-backup made another copy than it was asked for".to_owned());
+        tracing::info!(%target, by, "starting a standalone restore");
+        // If this future is dropped, the child's standard input closes and it removes its copy.
+        let outcome = listen(&mut child, &watch::Sender::new(None)).await?;
+        let Heard::Stands(standing) = outcome else {
+            return Err("clusterd-backup did not produce the requested standalone restore".to_owned());
         };
-        let folder = standing.folder.clone();
-        let open = child.stdin.take();
+        let dir = standing.folder.clone();
+        let stdin = child.stdin.take();
         tokio::spawn(async move {
             let _ = child.wait().await;
-            drop(open);
-            // What was unpacked when it was told to end may have come after it.
-            let _ = tokio::fs::remove_dir_all(&folder).await;
-            tracing::info!(folder, "the copy for itself is gone");
+            drop(stdin);
+            // Files that were being unpacked at shutdown may have appeared after the child's own
+            // cleanup.
+            let _ = tokio::fs::remove_dir_all(&dir).await;
+            tracing::info!(dir, "removed the standalone restore");
         });
         Ok(standing)
     }
 }
 
-/// Removes copies for themselves that an earlier daemon has left. Most remove themselves when it ends.
-async fn forget(folder: PathBuf) {
-    let left: Vec<_> = std::fs::read_dir(folder)
+/// Removes standalone restores left by an earlier daemon. Most remove themselves when it exits.
+async fn forget(dir: PathBuf) {
+    let leftovers: Vec<_> = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
         .flatten()
         .collect();
     tokio::time::sleep(STOP_LIMIT).await;
-    for copy in left {
+    for copy in leftovers {
         let _ = tokio::fs::remove_dir_all(copy.path()).await;
     }
 }
 
-/// A target that nobody has written yet would be waited for.
-fn not_yet(board: &Board, target: &RestoreTarget) -> Option<String> {
+/// An error if the target lies in the future, because the restore would wait for it.
+fn not_yet(status: &Board, target: &RestoreTarget) -> Option<String> {
     match target {
         RestoreTarget::Time(at) => {
             let at: Timestamp = at.parse().ok()?;
-            (at > Timestamp::now()).then(|| format!("{at} is yet to come"))
+            (at > Timestamp::now()).then(|| format!("recovery target {at} is in the future"))
         }
         RestoreTarget::Lsn(at) => {
-            let told = board.reports.values().map(|seen| &seen.report);
-            let newest = told.chain([&board.own]).filter_map(written).max()?;
-            (*at > newest).then(|| format!("{at} is not written yet: the cluster is at {newest}"))
+            let reports = status.reports.values().map(|seen| &seen.report);
+            let newest = reports.chain([&status.own]).filter_map(written).max()?;
+            (*at > newest).then(|| format!("recovery target {at} is not written yet: the cluster is at {newest}"))
         }
         RestoreTarget::Latest | RestoreTarget::Xid(_) | RestoreTarget::Name(_) => None,
     }
@@ -203,27 +206,27 @@ fn written(report: &MemberReport) -> Option<Lsn> {
     }
 }
 
-fn last_words(said: &[u8]) -> String {
-    let text = String::from_utf8_lossy(said);
+fn last_words(stderr: &[u8]) -> String {
+    let text = String::from_utf8_lossy(stderr);
     let text = text.trim().trim_start_matches("clusterd-backup: ");
     match text {
-        "" => "clusterd-backup ended without a word".to_owned(),
+        "" => "clusterd-backup exited without an error message".to_owned(),
         text => text.to_owned(),
     }
 }
 
-/// The restore that waits for this member's copy.
+/// The restore that is waiting for this member's copy.
 fn wanted<'a>(state: &'a ClusterState, me: &MemberName) -> Option<&'a Restore> {
     let restore = state.restore.as_ref()?;
     let is_mine = restore.wish.member == *me && restore.stage == RestoreStage::Copying;
     is_mine.then_some(restore)
 }
 
-/// Whether what lies in the place of the copy is needed.
+/// Whether the restored directory on this member is still needed.
 fn is_needed(state: &ClusterState, me: &MemberName) -> bool {
     let restore = state.restore.as_ref();
-    let has_copy = |it: &Restore| {
-        it.wish.member == *me && matches!(it.stage, RestoreStage::Copying | RestoreStage::Copied(_))
+    let has_copy = |open_restore: &Restore| {
+        open_restore.wish.member == *me && matches!(open_restore.stage, RestoreStage::Copying | RestoreStage::Copied(_))
     };
     restore.is_some_and(has_copy) || state.awaited_copy().is_some_and(|(name, _)| name == me)
 }
@@ -239,14 +242,14 @@ impl Rebuilder {
 
     async fn look(&self) {
         let mut current = self.is_current.clone();
-        if current.wait_for(|is| *is).await.is_err() {
+        if current.wait_for(|is_current| *is_current).await.is_err() {
             return;
         }
         tokio::spawn(forget(self.planner.programs.sandboxes()));
-        let mut board = self.planner.board.clone();
+        let mut status = self.planner.board.clone();
         let mut is_clear = false;
         loop {
-            let state = Arc::clone(&board.borrow_and_update().state);
+            let state = Arc::clone(&status.borrow_and_update().state);
             if let Some(restore) = wanted(&state, &self.me) {
                 is_clear = false;
                 let outcome = self.make(&state, restore).await;
@@ -260,22 +263,22 @@ impl Rebuilder {
                 self.clear().await;
                 is_clear = true;
             }
-            if board.changed().await.is_err() {
+            if status.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    /// What nobody waits for takes the room of a whole database.
+    /// Removes an unneeded restored directory, which is as large as the database.
     async fn clear(&self) {
         let postgres = self.planner.postgres.clone();
         let cleared = tokio::task::spawn_blocking(move || postgres.drop_restored()).await;
         if let Ok(Err(error)) = cleared {
-            tracing::warn!(%error, "a copy that nobody wants could not be removed");
+            tracing::warn!(%error, "could not remove an unused restored data directory");
         }
     }
 
-    /// None: nobody waits for it any more.
+    /// Builds the copy. Returns `None` if the restore was cancelled meanwhile.
     async fn make(
         &self,
         state: &ClusterState,
@@ -285,11 +288,11 @@ impl Rebuilder {
             Ok(database) => database,
             Err(why) => return Some(Err(why)),
         };
-        let wish = &restore.wish;
-        tracing::info!(target = %wish.target, by = wish.by, "makes a copy for a restore of the cluster");
-        let backup = wish.backup.as_deref();
+        let request = &restore.wish;
+        tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
+        let backup = request.backup.as_deref();
         let into = self.planner.postgres.restored_place();
-        let mut command = self.planner.command(database, &wish.target, backup, &into);
+        let mut command = self.planner.command(database, &request.target, backup, &into);
         command.args(["--purpose", &restore.id.to_string()]);
         command.args(["--life", &rand::random::<u32>().to_string()]);
         if state.followable().is_some() {
@@ -299,49 +302,50 @@ impl Rebuilder {
             Ok(child) => child,
             Err(error) => return Some(Err(format!("could not run clusterd-backup: {error}"))),
         };
-        let mut board = self.planner.board.clone();
-        let is_over = board.wait_for(|board| {
-            let now = wanted(&board.state, &self.me);
-            now.is_none_or(|now| now.id != restore.id)
+        let mut status = self.planner.board.clone();
+        let finished = status.wait_for(|status| {
+            let current = wanted(&status.state, &self.me);
+            current.is_none_or(|current| current.id != restore.id)
         });
-        let made = tokio::select! {
-            made = listen(&mut child, &self.told) => Some(made.and_then(Heard::made)),
-            _ = is_over => None,
+        let rebuilt = tokio::select! {
+            rebuilt = listen(&mut child, &self.told) => Some(rebuilt.and_then(Heard::made)),
+            _ = finished => None,
         };
         end(child).await;
-        made
+        rebuilt
     }
 
-    /// Until the truth has it, or nobody waits for it.
+    /// Proposes the outcome until the cluster state no longer waits for it.
     async fn tell(&self, restore: &Restore, outcome: Result<Rebuilt, String>) {
         let id = restore.id.clone();
         let command = match outcome {
-            Ok(made) => Command::RestoreCopied {
+            Ok(rebuilt) => Command::RestoreCopied {
                 id,
                 member: self.me.clone(),
-                copy: Box::new(copy(made)),
+                copy: Box::new(copy(rebuilt)),
             },
             Err(why) => {
-                tracing::warn!(why, "there is no copy for the restore of the cluster");
+                tracing::warn!(why, "could not build the data directory for the cluster restore");
                 Command::FailRestore { id, why }
             }
         };
-        let mut board = self.planner.board.clone();
+        let mut status = self.planner.board.clone();
         loop {
-            let told = self.propose.propose(command.clone()).await;
-            let is_over = board.wait_for(|board| wanted(&board.state, &self.me).is_none());
-            if tokio::time::timeout(AGAIN, is_over).await.is_ok() {
+            let result = self.propose.propose(command.clone()).await;
+            let finished = status.wait_for(|status| wanted(&status.state, &self.me).is_none());
+            if tokio::time::timeout(AGAIN, finished).await.is_ok() {
                 return;
             }
-            if let Err(error) = told {
+            if let Err(error) = result {
                 let why = telemetry::chain(&error);
-                tracing::warn!(why, "how the copy went could not be told yet");
+                tracing::warn!(why, "could not report the outcome of the restore; will retry");
             }
         }
     }
 }
 
-/// It ends with its standard input, and stops its server first.
+/// Closes the child's standard input, which makes it stop its server and exit; kills it after a
+/// timeout.
 async fn end(mut child: Child) {
     drop(child.stdin.take());
     if tokio::time::timeout(STOP_LIMIT, child.wait())
@@ -352,7 +356,7 @@ async fn end(mut child: Child) {
     }
 }
 
-/// How it went.
+/// The final message of the subprocess.
 enum Heard {
     Made(Rebuilt),
     Stands(Standing),
@@ -361,35 +365,35 @@ enum Heard {
 impl Heard {
     fn made(self) -> Result<Rebuilt, String> {
         match self {
-            Heard::Made(made) => Ok(made),
-            Heard::Stands(_) => Err("clusterd-backup made a copy for itself".to_owned()),
+            Heard::Made(rebuilt) => Ok(rebuilt),
+            Heard::Stands(_) => Err("clusterd-backup unexpectedly produced a standalone restore".to_owned()),
         }
     }
 }
 
-/// Until it is done or has failed.
-async fn listen(child: &mut Child, told: &watch::Sender<Option<String>>) -> Result<Heard, String> {
+/// Reads the child's messages until it finishes or fails, publishing each step.
+async fn listen(child: &mut Child, progress: &watch::Sender<Option<String>>) -> Result<Heard, String> {
     let (Some(out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) else {
-        return Err("clusterd-backup cannot be heard".to_owned());
+        return Err("could not read the output of clusterd-backup".to_owned());
     };
-    let words = tokio::spawn(async move {
-        let mut said = Vec::new();
-        let _ = err.read_to_end(&mut said).await;
-        said
+    let stderr_task = tokio::spawn(async move {
+        let mut stderr = Vec::new();
+        let _ = err.read_to_end(&mut stderr).await;
+        stderr
     });
     let mut lines = BufReader::new(out).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         match serde_json::from_str(&line) {
-            Ok(Said::Done(made)) => return Ok(Heard::Made(made)),
+            Ok(Said::Done(rebuilt)) => return Ok(Heard::Made(rebuilt)),
             Ok(Said::Stands(standing)) => return Ok(Heard::Stands(standing)),
-            Ok(Said::Step(text)) => drop(told.send_replace(Some(text))),
+            Ok(Said::Step(text)) => drop(progress.send_replace(Some(text))),
             Ok(Said::Plan(plan)) => {
-                tracing::info!(backup = plan.backup, timeline = %plan.timeline, "restores");
+                tracing::info!(backup = plan.backup, timeline = %plan.timeline, "restoring from a backup");
             }
             Err(_) => {}
         }
     }
-    Err(last_words(&words.await.unwrap_or_default()))
+    Err(last_words(&stderr_task.await.unwrap_or_default()))
 }
 
 #[async_trait]
@@ -405,7 +409,7 @@ impl Repository for Planner {
     }
 }
 
-/// The repository of the cluster that this one follows.
+/// The repository of a standby cluster's upstream.
 pub struct Followed(pub Programs);
 
 #[async_trait]
@@ -433,22 +437,22 @@ async fn copy_newest(
     command.arg("--stop-at-gap");
     let spawned = command.spawn();
     let mut child = spawned.map_err(|error| format!("could not run clusterd-backup: {error}"))?;
-    tracing::info!("makes a standby of the newest backup and the archive");
-    // Dropped at any await it ends by itself, as its standard input does.
-    let made = listen(&mut child, &watch::Sender::new(None)).await;
+    tracing::info!("building a standby from the latest backup and the WAL archive");
+    // If this future is dropped, the child's standard input closes and it exits.
+    let rebuilt = listen(&mut child, &watch::Sender::new(None)).await;
     end(child).await;
-    let made = made.and_then(Heard::made)?;
-    tracing::info!(backup = made.backup, end = %made.end, "the copy is there");
-    Ok(made.timeline)
+    let rebuilt = rebuilt.and_then(Heard::made)?;
+    tracing::info!(backup = rebuilt.backup, end = %rebuilt.end, "finished building the standby's data directory");
+    Ok(rebuilt.timeline)
 }
 
-fn copy(made: Rebuilt) -> RestoredCopy {
+fn copy(rebuilt: Rebuilt) -> RestoredCopy {
     RestoredCopy {
-        incarnation: Incarnation(made.life),
-        timeline: made.timeline,
-        end: made.end,
-        backup: made.backup,
-        newest_commit_unix_ms: made
+        incarnation: Incarnation(rebuilt.life),
+        timeline: rebuilt.timeline,
+        end: rebuilt.end,
+        backup: rebuilt.backup,
+        newest_commit_unix_ms: rebuilt
             .newest_commit_unix_ms
             .and_then(|commit| u64::try_from(commit).ok()),
     }

@@ -21,7 +21,7 @@ pub(super) async fn listen(socket: &Path) -> UnixListener {
             Err(error) => error.to_string(),
         };
         if previous != error {
-            tracing::warn!(socket = %socket.display(), error, "WAL cannot be archived yet");
+            tracing::warn!(socket = %socket.display(), error, "could not bind the archive socket; WAL archiving is waiting for it");
         }
         previous = error;
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -61,7 +61,7 @@ impl Request {
             Ok(()) => "ok\n".to_owned(),
             Err(error) => format!("error {}\n", error.replace('\n', " ")),
         };
-        // A client that is gone asks again.
+        // If the client has disconnected, PostgreSQL retries.
         let _ = self.stream.write_all(text.as_bytes()).await;
     }
 }

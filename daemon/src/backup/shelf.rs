@@ -1,5 +1,6 @@
-//! The repository, opened when it is first needed: one that is away when the daemon starts is no reason
-//! not to start. Credentials may be short-lived: their file is read again when it has changed.
+//! Opens the repository on first use, so that an unreachable one does not prevent startup.
+//!
+//! Credentials may be short-lived, so their file is read again whenever it changes.
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +10,7 @@ use cluster_backup::{Options, Repository};
 
 use crate::telemetry;
 
-/// A place, and the repository once it could be opened.
+/// A repository that is opened on first use.
 #[derive(Debug)]
 pub struct Shelf {
     place: String,
@@ -20,7 +21,7 @@ pub struct Shelf {
 #[derive(Clone, Debug)]
 struct Opened {
     repository: Repository,
-    /// When the credentials were written that it was opened with.
+    /// Modification time of the credentials file when the repository was opened.
     written: Option<SystemTime>,
 }
 
@@ -29,44 +30,44 @@ fn written(file: &Path) -> Option<SystemTime> {
 }
 
 impl Shelf {
-    /// Opens nothing yet.
-    pub fn new(place: String, options: Options) -> Shelf {
+    /// Creates the handle without opening the repository.
+    pub fn new(location: String, options: Options) -> Shelf {
         Shelf {
-            place,
+            place: location,
             options,
             opened: Mutex::default(),
         }
     }
 
-    /// As it was given.
+    /// The location as configured.
     pub fn place(&self) -> &str {
         &self.place
     }
 
-    /// The repository; tried again after a failure.
+    /// Returns the repository, opening it if necessary.
     ///
     /// # Errors
-    /// In words: it cannot be opened.
+    /// The repository cannot be opened; the next call tries again.
     pub async fn repository(&self) -> Result<Repository, String> {
-        let known = || self.opened.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = known().clone();
+        let cached = || self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = cached().clone();
         let written = self.options.credentials.as_deref().and_then(written);
-        // One that is taken away for a moment is no other one.
+        // A credentials file that is briefly missing does not count as changed.
         if let Some(opened) = &before
             && (written.is_none() || written == opened.written)
         {
             return Ok(opened.repository.clone());
         }
-        let (place, options) = (self.place.clone(), self.options.clone());
+        let (location, options) = (self.place.clone(), self.options.clone());
         let open = move || match (before, &options.credentials) {
             (Some(before), Some(file)) => before.repository.with_credentials_of(file),
-            _ => Repository::open_with(&place, options),
+            _ => Repository::open_with(&location, options),
         };
         let opened = tokio::task::spawn_blocking(open).await;
         let repository = opened
             .map_err(|error| error.to_string())?
             .map_err(|error| telemetry::chain(&error))?;
-        *known() = Some(Opened {
+        *cached() = Some(Opened {
             repository: repository.clone(),
             written,
         });

@@ -1,5 +1,7 @@
-//! Sends what is written to the newest segment at once, in pieces, so that the archive is behind by less than a second.
-//! The whole segment follows through PostgreSQL's archiver, which this neither replaces nor holds up.
+//! Uploads the current WAL segment in chunks as it is written, so that the archive lags by less
+//! than a second.
+//!
+//! PostgreSQL's archiver still archives the complete segment and is not delayed by this.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -21,31 +23,31 @@ use super::identity::Verifier;
 use super::require_own;
 use super::teller::Teller;
 
-/// Its parts.
+/// The task that uploads partial segments.
 pub struct Streamer {
-    /// Where to.
+    /// The destination repository.
     pub shelf: Arc<Verifier>,
-    /// Who is told how far it is.
+    /// Receives the progress.
     pub teller: Arc<Teller>,
     /// `pg_wal`.
     pub directory: PathBuf,
-    /// The durable record: under which epoch the server was promoted.
+    /// The durable record, which holds the epoch in which the server was promoted.
     pub durable: DurableRecord,
-    /// The truth, and whether this member is the primary.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// This host's clock.
+    /// This host's boot clock.
     pub clock: fn() -> Moment,
-    /// From one look to the next.
+    /// Interval between uploads.
     pub interval: Duration,
 }
 
-/// What was sent of the newest segment.
+/// How much of the current segment has been uploaded.
 struct Sent {
     segment: WalName,
     offset: u64,
 }
 
-/// Pieces of a segment, to be deleted once it is archived.
+/// Uploaded chunks, to be deleted once their segment is archived.
 type Superseded = Vec<(WalName, String)>;
 
 impl Streamer {
@@ -53,7 +55,7 @@ impl Streamer {
     pub async fn run(self, mut flushed: FlushWatch) {
         let mut failure = String::new();
         let mut sent = None;
-        let mut pieces = Some(Superseded::new());
+        let mut chunks = Some(Superseded::new());
         loop {
             tokio::time::sleep(self.interval).await;
             let is_primary = matches!(self.board.borrow().own.postgres, PostgresStatus::Primary(_));
@@ -64,13 +66,13 @@ impl Streamer {
             }
             let at = (self.clock)();
             let done = match flushed.look().await {
-                Ok(Some(found)) => self.send(&mut sent, &mut pieces, found, at).await,
+                Ok(Some(position)) => self.send(&mut sent, &mut chunks, position, at).await,
                 Ok(None) => Ok(()),
                 Err(error) => Err(telemetry::chain(&error)),
             };
             let why = done.err().unwrap_or_default();
             if !why.is_empty() && failure != why {
-                tracing::warn!(why, "WAL could not be streamed to the repository");
+                tracing::warn!(why, "could not stream WAL to the repository");
             }
             failure = why;
         }
@@ -79,33 +81,34 @@ impl Streamer {
     async fn send(
         &self,
         sent: &mut Option<Sent>,
-        pieces: &mut Option<Superseded>,
-        found: Flushed,
+        chunks: &mut Option<Superseded>,
+        position: Flushed,
         at: Moment,
     ) -> Result<(), String> {
-        // At the boundary of two segments PostgreSQL up to 16 names the one before, with the place in the one after.
-        if found.offset == 0 {
+        // At a segment boundary, PostgreSQL up to 16 returns the previous segment's name with the
+        // offset in the next one.
+        if position.offset == 0 {
             return Ok(());
         }
-        let segment = WalName::parse(&found.segment).map_err(|error| error.to_string())?;
+        let segment = WalName::parse(&position.segment).map_err(|error| error.to_string())?;
         let from = match sent {
             Some(sent) if sent.segment == segment => sent.offset,
             Some(_) | None => 0,
         };
-        if found.offset > from {
+        if position.offset > from {
             let repository = self.shelf.repository().await?;
             let object = self
-                .push(&repository, (&segment, from), found.offset)
+                .push(&repository, (&segment, from), position.offset)
                 .await?;
-            if let Some(pieces) = pieces {
-                pieces.push((segment.clone(), object));
+            if let Some(chunks) = chunks {
+                chunks.push((segment.clone(), object));
             }
-            self.clear(&repository, pieces).await;
+            self.clear(&repository, chunks).await;
         }
-        self.teller.streamed(&segment, found.offset, at);
+        self.teller.streamed(&segment, position.offset, at);
         *sent = Some(Sent {
             segment,
-            offset: found.offset.max(from),
+            offset: position.offset.max(from),
         });
         Ok(())
     }
@@ -122,7 +125,7 @@ impl Streamer {
         }
         let state = Arc::clone(&self.board.borrow().state);
         let database = state.system_identifier;
-        let database = database.ok_or("which database this is is not known yet")?;
+        let database = database.ok_or("the cluster's system identifier is not known yet")?;
         require_own(&state, self.shelf.place())?;
         let path = self.directory.join(segment.as_str());
         let read = tokio::task::spawn_blocking(move || {
@@ -132,15 +135,15 @@ impl Streamer {
             Ok::<_, std::io::Error>(content)
         });
         let content = read.await.map_err(|error| error.to_string())?;
-        let content = content.map_err(|error| format!("read {}: {error}", segment.as_str()))?;
+        let content = content.map_err(|error| format!("could not read WAL segment {}: {error}", segment.as_str()))?;
         let pushed = stream::push(repository, database, epoch, (segment, from), content);
         pushed.await.map_err(|error| telemetry::chain(&error))
     }
 
-    /// Deletes pieces whose segment is archived. Whoever may not leaves them to the next pruning, or to a rule of the
-    /// bucket, and does not try again.
-    async fn clear(&self, repository: &Repository, pieces: &mut Option<Superseded>) {
-        let (Some(known), Some(archived)) = (pieces.as_mut(), self.teller.newest()) else {
+    /// Deletes chunks whose segment is archived. After a failure, such as missing permission, it
+    /// stops trying and leaves them to pruning or a bucket lifecycle rule.
+    async fn clear(&self, repository: &Repository, chunks: &mut Option<Superseded>) {
+        let (Some(known), Some(archived)) = (chunks.as_mut(), self.teller.newest()) else {
             return;
         };
         let superseded = known.extract_if(.., |(segment, _)| *segment <= archived);
@@ -149,9 +152,10 @@ impl Streamer {
                 let why = telemetry::chain(&error);
                 tracing::info!(
                     why,
-                    "pieces of archived segments are left to the next pruning"
+                    "could not delete partial WAL of archived segments; leaving it to the \
+                     next prune"
                 );
-                *pieces = None;
+                *chunks = None;
                 return;
             }
         }

@@ -1,4 +1,4 @@
-//! Takes a base backup of this member's server and stores it; tells what the repository holds.
+//! Takes and stores base backups of this member's server, and lists the repository.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -22,58 +22,58 @@ use super::cataloguer::Tidings;
 use super::identity::Verifier;
 use super::{parent, policy, require_own};
 
-/// Where a copy lies until it is stored, below the façade's own directory.
+/// Directory for a backup until it is uploaded, below the PostgreSQL state directory.
 pub(super) const SPOOL: &str = "backup-spool";
 
-/// A copy that could not be stored is kept for so long: the next backup goes on with it. Judgement: longer than a
-/// repository is away, and no longer than the room of a whole database can be done without.
+/// How long a copy that could not be uploaded is kept for the next backup to resume. Longer than a
+/// typical repository outage, but limited because it is as large as the database.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
 
-/// The parts.
+/// Takes and lists base backups.
 #[derive(Clone)]
 pub struct Backups {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// Where to.
+    /// The destination repository.
     pub shelf: Arc<Verifier>,
-    /// The server.
+    /// The local PostgreSQL.
     pub postgres: Postgres,
-    /// The truth.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// The runtime of everything about backups.
+    /// The backup runtime.
     pub beside: Handle,
-    /// One at a time.
+    /// Allows only one backup or snapshot at a time.
     pub turn: Arc<Mutex<()>>,
-    /// What the catalogue is to learn.
+    /// Queue for catalog updates.
     pub tidings: Arc<Tidings>,
-    /// Of the backup that is taken now.
+    /// Progress of the running backup.
     pub meter: Meter,
 }
 
-/// How much is stored, and about how much it will be.
+/// Bytes uploaded so far, and the estimated total.
 pub type Meter = Arc<std::sync::Mutex<Option<(Arc<AtomicU64>, u64)>>>;
 
-/// Rounded up: what is complete now was not complete before.
+/// The current Unix time in milliseconds, rounded up so that a completion time is never too early.
 pub fn now_unix_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| i64::try_from(since.as_millis() + 1).unwrap_or(0))
 }
 
 impl Backups {
-    fn measure(&self, now: Option<(Arc<AtomicU64>, u64)>) {
-        *self.meter.lock().unwrap_or_else(PoisonError::into_inner) = now;
+    fn measure(&self, progress: Option<(Arc<AtomicU64>, u64)>) {
+        *self.meter.lock().unwrap_or_else(PoisonError::into_inner) = progress;
     }
 
-    async fn take(self, by: String, wish: BackupWish) -> Result<Manifest, String> {
-        let _turn = self
+    async fn take(self, by: String, requested: BackupWish) -> Result<Manifest, String> {
+        let _guard = self
             .turn
             .try_lock()
-            .map_err(|_| format!("{} is taking a backup or a snapshot already", self.me))?;
+            .map_err(|_| format!("{} is already taking a backup or a snapshot", self.me))?;
         let state = Arc::clone(&self.board.borrow().state);
         let database = state
             .system_identifier
-            .ok_or("the cluster has no data yet")?;
-        // Before anything is copied.
+            .ok_or("the cluster has not been bootstrapped yet")?;
+        // Check before anything is copied.
         require_own(&state, self.shelf.place())?;
         if self.board.borrow().own.health.is_corrupt() {
             return Err(format!(
@@ -83,9 +83,9 @@ impl Backups {
         }
         let repository = self.shelf.repository().await?;
         let stored = match repository.stanza() {
-            Some(stanza) => self.take_by(stanza, &repository, &state, wish).await,
+            Some(stanza) => self.take_by(stanza, &repository, &state, requested).await,
             None => {
-                let taken = self.take_here(&repository, database, &by, &state, wish);
+                let taken = self.take_here(&repository, database, &by, &state, requested);
                 let taken = taken.await;
                 self.measure(None);
                 taken
@@ -94,22 +94,23 @@ impl Backups {
         let stored = stored.inspect_err(|why| self.postgres.report_backup_error(why))?;
         self.tidings.stored(stored.entry());
         let kind = stored.kind();
-        tracing::info!(id = stored.id, by, end = %stored.end, kind, "a base backup is stored");
+        tracing::info!(id = stored.id, by, end = %stored.end, kind, "base backup stored");
         Ok(stored)
     }
 
-    /// pgBackRest reads the server's files itself, and those of a primary only.
+    /// Takes the backup with pgBackRest, which reads the server's files itself and works only on a
+    /// primary.
     async fn take_by(
         &self,
         stanza: &Stanza,
         repository: &Repository,
         state: &ClusterState,
-        wish: BackupWish,
+        requested: BackupWish,
     ) -> Result<Manifest, String> {
         match self.only_taker() {
             Some(primary) if primary == self.me => {}
-            Some(primary) => return Err(format!("pgBackRest copies the primary only: {primary}")),
-            None => return Err("pgBackRest copies the primary only, and there is none".to_owned()),
+            Some(primary) => return Err(format!("pgBackRest can back up only the primary, which is {primary}")),
+            None => return Err("pgBackRest can back up only the primary, and there is none".to_owned()),
         }
         let options = self.postgres.options();
         let server = Server {
@@ -128,13 +129,13 @@ impl Backups {
             _ => (BackupType::Incremental, backup.began_unix_ms),
         };
         let earlier: Vec<_> = known.iter().map(describe).collect();
-        let kind = policy::choose(&state.settings.recovery, wish, &earlier, now_unix_ms());
+        let kind = policy::choose(&state.settings.recovery, requested, &earlier, now_unix_ms());
         let taken = stanza.back_up(&server, kind).await;
         taken.map_err(|error| telemetry::chain(&error))?;
-        let mut now = self.backups_of(repository, state).await?;
-        now.retain(|it| known.iter().all(|known| known.id != it.id));
-        now.pop()
-            .ok_or_else(|| "pgBackRest does not list the backup that it has taken".to_owned())
+        let mut backups = self.backups_of(repository, state).await?;
+        backups.retain(|backup| known.iter().all(|known| known.id != backup.id));
+        backups.pop()
+            .ok_or_else(|| "pgBackRest does not list the backup that it just took".to_owned())
     }
 
     async fn take_here(
@@ -143,20 +144,20 @@ impl Backups {
         database: u64,
         by: &str,
         state: &ClusterState,
-        wish: BackupWish,
+        requested: BackupWish,
     ) -> Result<Manifest, String> {
-        let stored = match self.interrupted(repository, database, state, wish) {
-            Some(begun) => {
-                let (id, bytes) = (&begun.manifest.id, begun.stored_bytes());
-                tracing::info!(id, by, bytes, "an interrupted base backup goes on");
-                self.store(repository, begun).await
+        let stored = match self.interrupted(repository, database, state, requested) {
+            Some(upload) => {
+                let (id, bytes) = (&upload.manifest.id, upload.stored_bytes());
+                tracing::info!(id, by, bytes, "resuming an interrupted base backup");
+                self.store(repository, upload).await
             }
             None => {
                 let began_unix_ms = now_unix_ms();
                 let id = manifest::id_of(began_unix_ms, &self.me, rand::random());
-                tracing::info!(id, by, "a base backup begins");
-                let facts = (id, began_unix_ms);
-                self.copy_and_store(repository, database, facts, state, wish)
+                tracing::info!(id, by, "base backup started");
+                let id_and_start = (id, began_unix_ms);
+                self.copy_and_store(repository, database, id_and_start, state, requested)
                     .await
             }
         };
@@ -164,7 +165,8 @@ impl Backups {
             Err(why) if pieces::abandoned_for(&self.postgres.spool(SPOOL)).is_some() => {
                 tracing::warn!(
                     why,
-                    "the copy is kept for an hour: the next backup goes on with it"
+                    "could not upload the backup; keeping the copy for an hour so that the \
+                     next backup can resume it"
                 );
                 self.beside.spawn(self.clone().clear_later());
             }
@@ -179,9 +181,9 @@ impl Backups {
         database: u64,
         (id, began_unix_ms): (String, i64),
         state: &ClusterState,
-        wish: BackupWish,
+        requested: BackupWish,
     ) -> Result<Manifest, String> {
-        let facts = Manifest {
+        let manifest = Manifest {
             format: 0,
             id,
             database,
@@ -200,80 +202,81 @@ impl Backups {
         let postgres = self.postgres.clone();
         let bytes = tokio::task::spawn_blocking(move || postgres.data_bytes()).await;
         let bytes = bytes.unwrap_or(0);
-        let begun = Unfinished::begin(repository, facts.clone(), bytes).await;
-        let mut begun = begun.map_err(|error| telemetry::chain(&error))?;
-        self.measure(Some((begun.counter(), bytes)));
-        let folder = self.postgres.spool(SPOOL);
-        let captured = Box::pin(self.capture(repository, &mut begun, state, wish)).await;
+        let upload = Unfinished::begin(repository, manifest.clone(), bytes).await;
+        let mut upload = upload.map_err(|error| telemetry::chain(&error))?;
+        self.measure(Some((upload.counter(), bytes)));
+        let spool = self.postgres.spool(SPOOL);
+        let captured = Box::pin(self.capture(repository, &mut upload, state, requested)).await;
         if captured.is_err() {
-            parent::remove_index(self.index_folder(repository, &facts.id)).await;
+            parent::remove_index(self.index_folder(repository, &manifest.id)).await;
         }
-        let (mut facts, files) = captured.map_err(|error| telemetry::chain(&*error))?;
-        facts.ended_unix_ms = now_unix_ms();
-        begun.describe(facts, &files, &folder);
-        self.store(repository, begun).await
+        let (mut manifest, files) = captured.map_err(|error| telemetry::chain(&*error))?;
+        manifest.ended_unix_ms = now_unix_ms();
+        upload.describe(manifest, &files, &spool);
+        self.store(repository, upload).await
     }
 
-    /// What an earlier backup has left here, if it would be the same still: it is void in another epoch [hazards K4 K10].
+    /// An interrupted backup that can be resumed. One from another epoch cannot, because its WAL
+    /// may belong to an abandoned timeline.
     fn interrupted(
         &self,
         repository: &Repository,
         database: u64,
         state: &ClusterState,
-        wish: BackupWish,
+        requested: BackupWish,
     ) -> Option<Unfinished> {
-        let folder = self.postgres.spool(SPOOL);
-        if pieces::abandoned_for(&folder)? > KEPT_FOR {
+        let spool = self.postgres.spool(SPOOL);
+        if pieces::abandoned_for(&spool)? > KEPT_FOR {
             return None;
         }
-        let begun = pieces::unfinished(repository, &folder)?;
-        let is_wanted = match BackupType::of_chain(begun.manifest.builds_on()) {
+        let upload = pieces::unfinished(repository, &spool)?;
+        let is_wanted = match BackupType::of_chain(upload.manifest.builds_on()) {
             BackupType::Full => true,
-            BackupType::Differential => wish != BackupWish::Full,
-            BackupType::Incremental => matches!(wish, BackupWish::Usual | BackupWish::Incremental),
+            BackupType::Differential => requested != BackupWish::Full,
+            BackupType::Incremental => matches!(requested, BackupWish::Usual | BackupWish::Incremental),
         };
-        let is_same = (begun.manifest.database, begun.manifest.epoch) == (database, state.epoch());
-        (is_same && is_wanted).then_some(begun)
+        let is_same = (upload.manifest.database, upload.manifest.epoch) == (database, state.epoch());
+        (is_same && is_wanted).then_some(upload)
     }
 
-    /// What an earlier daemon has left.
+    /// Cleans up what an earlier daemon left in the spool.
     pub(super) async fn clear_left_over(self) {
-        let turn = self.turn.clone().lock_owned().await;
+        let guard = self.turn.clone().lock_owned().await;
         self.postgres.end_left_over_copy(SPOOL);
         if pieces::abandoned_for(&self.postgres.spool(SPOOL)).is_none() {
             self.clear().await;
         }
-        drop(turn);
+        drop(guard);
         self.clear_later().await;
     }
 
-    /// A copy that nobody came back for.
+    /// Removes an interrupted backup once it has expired.
     async fn clear_later(self) {
-        let folder = self.postgres.spool(SPOOL);
-        while let Some(left) = pieces::abandoned_for(&folder) {
-            let until_over = KEPT_FOR.saturating_sub(left);
-            tokio::time::sleep(until_over.max(Duration::from_secs(60))).await;
-            let is_over = pieces::abandoned_for(&folder).is_some_and(|left| left >= KEPT_FOR);
-            if is_over && let Ok(_turn) = self.turn.try_lock() {
+        let spool = self.postgres.spool(SPOOL);
+        while let Some(age) = pieces::abandoned_for(&spool) {
+            let until_expiry = KEPT_FOR.saturating_sub(age);
+            tokio::time::sleep(until_expiry.max(Duration::from_secs(60))).await;
+            let is_expired = pieces::abandoned_for(&spool).is_some_and(|age| age >= KEPT_FOR);
+            if is_expired && let Ok(_guard) = self.turn.try_lock() {
                 self.clear().await;
             }
         }
     }
 
     pub(super) async fn clear(&self) {
-        let folder = self.postgres.spool(SPOOL);
-        let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(folder)).await;
+        let spool = self.postgres.spool(SPOOL);
+        let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(spool)).await;
         if let Ok(Err(error)) = removed
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, "a copy is left in the spool");
+            tracing::warn!(%error, "could not remove the backup spool directory");
         }
     }
 
-    async fn store(&self, repository: &Repository, begun: Unfinished) -> Result<Manifest, String> {
-        let folder = self.postgres.spool(SPOOL);
-        self.measure(Some((begun.counter(), begun.bytes())));
-        let stored = begun.store(repository, &folder).await;
+    async fn store(&self, repository: &Repository, upload: Unfinished) -> Result<Manifest, String> {
+        let spool = self.postgres.spool(SPOOL);
+        self.measure(Some((upload.counter(), upload.bytes())));
+        let stored = upload.store(repository, &spool).await;
         let stored = stored.map_err(|error| telemetry::chain(&error))?;
         self.require_parent(&stored).await?;
         self.prune_indexes(repository, &stored).await;
@@ -283,34 +286,34 @@ impl Backups {
 
 #[async_trait]
 impl BackupControl for Backups {
-    async fn create(&self, by: &str, wish: BackupWish) -> Result<Manifest, String> {
-        let take = self.clone().take(by.to_owned(), wish);
+    async fn create(&self, by: &str, requested: BackupWish) -> Result<Manifest, String> {
+        let take = self.clone().take(by.to_owned(), requested);
         let taken = self.beside.spawn(take).await;
         taken.map_err(|error| error.to_string())?
     }
 
     fn progress(&self) -> Option<BackupProgress> {
-        let now = self.meter.lock().unwrap_or_else(PoisonError::into_inner);
-        now.as_ref().map(|(stored, total)| BackupProgress {
+        let meter = self.meter.lock().unwrap_or_else(PoisonError::into_inner);
+        meter.as_ref().map(|(stored, total)| BackupProgress {
             stored_bytes: stored.load(Ordering::Relaxed),
             total_bytes: *total,
         })
     }
 
     fn only_taker(&self) -> Option<MemberName> {
-        let board = self.board.borrow();
-        let reign = board.state.granted().filter(|it| it.is_activated)?;
-        pgbackrest::is_place(self.shelf.place()).then(|| reign.holder.clone())
+        let status = self.board.borrow();
+        let epoch_state = status.state.granted().filter(|epoch| epoch.is_activated)?;
+        pgbackrest::is_place(self.shelf.place()).then(|| epoch_state.holder.clone())
     }
 
     async fn list(&self) -> Listed {
-        let shelf = Arc::clone(&self.shelf);
+        let verifier = Arc::clone(&self.shelf);
         let read = async move {
-            let repository = shelf.reader().await?;
+            let repository = verifier.reader().await?;
             let listed = manifest::read_all(&repository).await;
             let listed = listed.map_err(|error| telemetry::chain(&error))?;
             for error in &listed.damaged {
-                tracing::warn!(error = telemetry::chain(error), "a backup cannot be used");
+                tracing::warn!(error = telemetry::chain(error), "a backup in the repository is damaged");
             }
             Ok(listed.backups.iter().map(Manifest::entry).collect())
         };

@@ -1,4 +1,4 @@
-//! Tells how far the archive is: for the member's report, and so for `status` and the metrics.
+//! Tracks WAL archiving progress for the member's report, `status` and the metrics.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,24 +16,23 @@ use crate::board::Board;
 use super::coverage::Coverage;
 use super::taker::now_unix_ms;
 
-/// How often it is looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Its parts.
+/// Tracks and publishes archiving progress.
 pub struct Teller {
     /// `pg_wal`.
     pub directory: PathBuf,
-    /// The newest board.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// This host's clock, as the board's moments are told by it.
+    /// The boot clock that the status timestamps use.
     pub clock: fn() -> Moment,
-    /// Where it is told; none on a member that is not the primary.
+    /// Publishes the report; `None` unless this member is the primary.
     pub told: watch::Sender<Option<ArchiveReport>>,
-    /// What is known.
+    /// The progress so far.
     pub known: Mutex<Known>,
 }
 
-/// What is known.
+/// Archiving progress and the current failure.
 #[derive(Debug, Default)]
 pub struct Known {
     coverage: Coverage,
@@ -52,50 +51,52 @@ impl Teller {
         wall.saturating_sub(u64::try_from(ago).unwrap_or(u64::MAX))
     }
 
-    /// PostgreSQL was told that a file is archived: it asks for one after the other, the oldest first.
+    /// Records that a file was reported to PostgreSQL as archived. PostgreSQL archives in order,
+    /// oldest first.
     pub fn archived(&self, name: &WalName) {
-        let length = std::fs::metadata(self.directory.join(name.as_str()));
-        let size = length.ok().and_then(|it| SegmentSize::new(it.len()));
+        let file = std::fs::metadata(self.directory.join(name.as_str()));
+        let size = file.ok().and_then(|metadata| SegmentSize::new(metadata.len()));
         let segment = size.and_then(|size| Some((size, size.segment(name)?)));
-        let mut known = self.known();
+        let mut state = self.known();
         if let Some((size, segment)) = segment.filter(|_| name.is_segment()) {
             let end = size.begin(segment.number + 1);
-            known.coverage.archived(segment.timeline, end);
+            state.coverage.archived(segment.timeline, end);
         }
-        known.newest = Some(name.as_str().to_owned());
-        known.failure = None;
+        state.newest = Some(name.as_str().to_owned());
+        state.failure = None;
     }
 
-    /// The beginning of a segment, up to this place in it, is in the repository, and was all there was at a moment.
+    /// Records that a segment is in the repository up to `offset`, which was the flush position at
+    /// time `at`.
     pub fn streamed(&self, name: &WalName, offset: u64, at: Moment) {
-        let length = std::fs::metadata(self.directory.join(name.as_str()));
-        let size = length.ok().and_then(|it| SegmentSize::new(it.len()));
+        let file = std::fs::metadata(self.directory.join(name.as_str()));
+        let size = file.ok().and_then(|metadata| SegmentSize::new(metadata.len()));
         let Some((size, segment)) = size.and_then(|size| Some((size, size.segment(name)?))) else {
             return;
         };
         let begin = size.begin(segment.number);
         let end = Lsn(begin.0 + offset);
         let at_ms = self.wall_ms(at);
-        let mut known = self.known();
-        known.coverage.note(segment.timeline, at_ms, end);
-        known.coverage.streamed(segment.timeline, begin, end);
+        let mut state = self.known();
+        state.coverage.note(segment.timeline, at_ms, end);
+        state.coverage.streamed(segment.timeline, begin, end);
     }
 
-    /// The newest file of which PostgreSQL was told that it is archived.
+    /// The latest file reported to PostgreSQL as archived.
     pub fn newest(&self) -> Option<WalName> {
         let newest = self.known().newest.clone()?;
         WalName::parse(&newest).ok()
     }
 
-    /// A file could not be archived.
+    /// Records that a file could not be archived.
     pub fn failed(&self, why: &str) {
-        let mut known = self.known();
-        let before = known.failure.take();
+        let mut state = self.known();
+        let before = state.failure.take();
         let since_unix_ms = before.map_or_else(
             || u64::try_from(now_unix_ms()).unwrap_or(0),
             |before| before.since_unix_ms,
         );
-        known.failure = Some(ArchiveFailure {
+        state.failure = Some(ArchiveFailure {
             why: why.to_owned(),
             since_unix_ms,
         });
@@ -103,34 +104,34 @@ impl Teller {
 
     /// Runs until it is dropped.
     pub async fn run(&self) {
-        // Moments of the last two answers, the newer first.
+        // Times of PostgreSQL's last two answers, newest first.
         let mut answers = [None, None];
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            let board = Arc::clone(&self.board.borrow());
-            let PostgresStatus::Primary(primary) = &board.own.postgres else {
+            let status = Arc::clone(&self.board.borrow());
+            let PostgresStatus::Primary(primary) = &status.own.postgres else {
                 answers = [None, None];
                 *self.known() = Known::default();
-                self.told.send_if_modified(|told| told.take().is_some());
+                self.told.send_if_modified(|published| published.take().is_some());
                 continue;
             };
-            let answered = board.postgres_answered_at;
+            let answered = status.postgres_answered_at;
             if answered != answers[0] {
-                // The board may show a newer answer's moment with the position of the one before it: a
-                // position is surely as new as the answer before that one.
+                // The status may pair an answer's time with the previous answer's position, so date
+                // the position by the answer before that.
                 if let Some(at) = answers[1] {
                     let at_ms = self.wall_ms(at);
-                    let mut known = self.known();
-                    known
+                    let mut state = self.known();
+                    state
                         .coverage
                         .note(primary.timeline, at_ms, primary.flushed);
                 }
                 answers = [answered, answers[0]];
             }
             let report = self.report();
-            self.told.send_if_modified(|told| {
-                let is_new = told.as_ref() != Some(&report);
-                *told = Some(report);
+            self.told.send_if_modified(|published| {
+                let is_new = published.as_ref() != Some(&report);
+                *published = Some(report);
                 is_new
             });
         }
@@ -144,12 +145,12 @@ impl Teller {
             .flatten()
             .filter(|entry| entry.file_name().as_encoded_bytes().ends_with(b".ready"))
             .count();
-        let known = self.known();
+        let state = self.known();
         ArchiveReport {
-            newest: known.newest.clone(),
-            recoverable_unix_ms: known.coverage.recoverable(),
+            newest: state.newest.clone(),
+            recoverable_unix_ms: state.coverage.recoverable(),
             waiting: waiting as u64,
-            failure: known.failure.clone(),
+            failure: state.failure.clone(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The loop: looks, and does the step that `steps.rs` names.
+//! The snapshot loop, which executes the steps chosen by `steps`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use super::Place;
 use super::steps::{self, Seen, Step};
 use super::taker::Taker;
 
-/// A step that could not be done is tried again after this; the folder is looked at as often.
+/// Interval for scanning the snapshot directory and for retrying a failed step.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The loop's parts.
+/// The snapshot loop.
 pub(super) struct Keeper {
     place: Arc<Place>,
     handle: Handle,
@@ -30,22 +30,22 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    pub fn new(place: Place, handle: Handle) -> Keeper {
+    pub fn new(context: Place, handle: Handle) -> Keeper {
         Keeper {
-            place: Arc::new(place),
+            place: Arc::new(context),
             handle,
             running: None,
             said: String::new(),
         }
     }
 
-    /// Runs until `shutdown`. What is being taken then is told as failed by the next daemon.
+    /// Runs until `shutdown`. The next daemon reports a snapshot that was in progress as failed.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) {
-        let mut board = self.place.board.clone();
+        let mut status = self.place.board.clone();
         let mut current = self.place.is_current.clone();
         tokio::select! {
             _ = shutdown.wait_for(|stop| *stop) => return,
-            is = current.wait_for(|is| *is) => if is.is_err() { return },
+            is_current = current.wait_for(|is_current| *is_current) => if is_current.is_err() { return },
         }
         loop {
             if self
@@ -55,30 +55,30 @@ impl Keeper {
             {
                 self.running = None;
             }
-            let seen = Arc::clone(&board.borrow_and_update());
-            let pause = match self.turn(&seen).await {
+            let seen = Arc::clone(&status.borrow_and_update());
+            let delay = match self.turn(&seen).await {
                 Ok(true) => None,
                 Ok(false) => Some(LOOK),
-                Err(why) => {
-                    if self.said != why {
-                        tracing::warn!(why, "a step of a snapshot could not be done yet");
-                        self.said = why;
+                Err(error) => {
+                    if self.said != error {
+                        tracing::warn!(error, "snapshot step failed; will retry");
+                        self.said = error;
                     }
                     Some(LOOK)
                 }
             };
-            let Some(pause) = pause else { continue };
+            let Some(delay) = delay else { continue };
             tokio::select! {
                 _ = shutdown.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(pause) => {}
-                changed = board.changed(), if self.said.is_empty() => if changed.is_err() { return },
+                () = tokio::time::sleep(delay) => {}
+                changed = status.changed(), if self.said.is_empty() => if changed.is_err() { return },
             }
         }
     }
 
-    /// Whether something was done.
-    async fn turn(&mut self, board: &Board) -> Result<bool, String> {
-        let state = &board.state;
+    /// Executes the next step, if any, and returns whether there was one.
+    async fn turn(&mut self, status: &Board) -> Result<bool, String> {
+        let state = &status.state;
         if state.snapshots.is_empty() && !self.place.folder.exists() {
             return Ok(false);
         }
@@ -93,19 +93,19 @@ impl Keeper {
             self.said.clear();
             return Ok(false);
         };
-        tracing::debug!(?step, "snapshot");
+        tracing::debug!(?step, "executing a snapshot step");
         match step {
             Step::Describe(id) => {
                 let describe = Command::DescribeSnapshot {
                     id: id.clone(),
                     member: self.place.me.clone(),
-                    part: Box::new(self.part(board)?),
+                    part: Box::new(self.part(status)?),
                 };
                 self.propose(describe, &id).await?;
             }
             Step::Take(id) => self.take(id)?,
             Step::Fail(id, why) => {
-                tracing::warn!(%id, why, "a snapshot is given up");
+                tracing::warn!(%id, why, "snapshot failed");
                 let fail = Command::FailSnapshot {
                     id: id.clone(),
                     why,
@@ -113,7 +113,7 @@ impl Keeper {
                 self.propose(fail, &id).await?;
             }
             Step::Lose(id, why) => {
-                tracing::warn!(%id, why, "a snapshot is lost");
+                tracing::warn!(%id, why, "snapshot file is lost");
                 let lose = Command::LoseSnapshot {
                     id: id.clone(),
                     why,
@@ -126,32 +126,32 @@ impl Keeper {
                     true => std::fs::remove_dir_all(&path),
                     false => std::fs::remove_file(&path),
                 };
-                removed.map_err(|error| format!("remove {}: {error}", path.display()))?;
-                tracing::info!(name, "a file of a snapshot that is not kept is removed");
+                removed.map_err(|error| format!("could not remove {}: {error}", path.display()))?;
+                tracing::info!(name, "removed an obsolete snapshot file");
             }
         }
         self.said.clear();
         Ok(true)
     }
 
-    /// Applied at the leader when this returns, and here some moments later: until then the same step would
-    /// be named again.
+    /// Proposes a command and waits until it is also applied locally; until then the same step
+    /// would be chosen again.
     async fn propose(&self, command: Command, id: &SnapshotId) -> Result<(), String> {
-        let of = |board: &Board| board.state.snapshots.get(id).cloned();
-        let mut board = self.place.board.clone();
-        let before = of(&board.borrow());
+        let snapshot_in = |status: &Board| status.state.snapshots.get(id).cloned();
+        let mut status = self.place.board.clone();
+        let before = snapshot_in(&status.borrow());
         let done = self.place.propose.propose(command).await;
         done.map_err(|error| telemetry::chain(&error))?;
-        let seen = board.wait_for(|board| of(board) != before);
-        // A change that changed nothing is never seen.
+        let seen = status.wait_for(|status| snapshot_in(status) != before);
+        // A command that changes nothing is never observed, hence the timeout.
         let _ = tokio::time::timeout(LOOK, seen).await;
         Ok(())
     }
 
     fn files(&self) -> Result<BTreeMap<String, u64>, String> {
-        let folder = &self.place.folder;
-        let failed = |error: std::io::Error| format!("{}: {error}", folder.display());
-        let entries = match std::fs::read_dir(folder) {
+        let dir = &self.place.folder;
+        let failed = |error: std::io::Error| format!("could not list {}: {error}", dir.display());
+        let entries = match std::fs::read_dir(dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(BTreeMap::new());
@@ -161,40 +161,41 @@ impl Keeper {
         let mut files = BTreeMap::new();
         for entry in entries {
             let entry = entry.map_err(failed)?;
-            let facts = entry.metadata().map_err(failed)?;
+            let metadata = entry.metadata().map_err(failed)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let size = if facts.is_file() { facts.len() } else { 0 };
+            let size = if metadata.is_file() { metadata.len() } else { 0 };
             files.insert(name, size);
         }
         Ok(files)
     }
 
     fn take(&mut self, id: SnapshotId) -> Result<(), String> {
-        let folder = &self.place.folder;
-        let marked = std::fs::create_dir_all(folder)
-            .and_then(|()| std::fs::write(folder.join(steps::begun(&id)), ""));
-        // It is told, not tried again for ever: a folder that cannot be written is a person's to cure.
+        let dir = &self.place.folder;
+        let marked = std::fs::create_dir_all(dir)
+            .and_then(|()| std::fs::write(dir.join(steps::begun(&id)), ""));
+        // An unwritable directory needs an operator, so fail the snapshot instead of retrying
+        // forever.
         let refused = marked
             .err()
-            .map(|error| format!("{} cannot be written: {error}", folder.display()));
-        let taker = Taker {
+            .map(|error| format!("could not write to {}: {error}", dir.display()));
+        let job = Taker {
             place: Arc::clone(&self.place),
             id: id.clone(),
         };
-        let task = self.handle.spawn(taker.run(refused));
+        let task = self.handle.spawn(job.run(refused));
         self.running = Some((id, task));
         Ok(())
     }
 
-    /// How this member is.
-    fn part(&self, board: &Board) -> Result<MemberPart, String> {
-        let own = &board.own;
-        let known = board.state.members.get(&self.place.me);
-        let known = known.ok_or("this member is not known to the cluster yet")?;
+    /// This member's description for the snapshot.
+    fn part(&self, status: &Board) -> Result<MemberPart, String> {
+        let own = &status.own;
+        let member = status.state.members.get(&self.place.me);
+        let member = member.ok_or("this member is not in the cluster state yet")?;
         let (postgres, timeline, lsn) = match &own.postgres {
-            PostgresStatus::Primary(it) => ("primary", Some(it.timeline), Some(it.flushed)),
-            PostgresStatus::Standby(it) => ("standby", Some(it.timeline), Some(it.end_of_wal())),
-            PostgresStatus::Stopped(it) => ("stopped", Some(it.checkpoint_timeline), None),
+            PostgresStatus::Primary(server) => ("primary", Some(server.timeline), Some(server.flushed)),
+            PostgresStatus::Standby(server) => ("standby", Some(server.timeline), Some(server.end_of_wal())),
+            PostgresStatus::Stopped(server) => ("stopped", Some(server.checkpoint_timeline), None),
             PostgresStatus::Empty => ("empty", None, None),
             PostgresStatus::Starting { .. } => ("starting", None, None),
             PostgresStatus::Stopping => ("stopping", None, None),
@@ -202,15 +203,15 @@ impl Keeper {
             PostgresStatus::Unusable { .. } => ("unusable", None, None),
             PostgresStatus::Unknown { .. } => ("unknown", None, None),
         };
-        let word = match known.kind {
+        let role = match member.kind {
             MemberKind::Witness => "none",
             MemberKind::Database => postgres,
         };
         Ok(MemberPart {
-            node: known.node,
-            kind: known.kind,
+            node: member.node,
+            kind: member.kind,
             incarnation: own.incarnation,
-            postgres: word.to_owned(),
+            postgres: role.to_owned(),
             timeline,
             lsn,
             version: own.version.clone(),

@@ -1,8 +1,8 @@
-//! Snapshots on this member: it adds its part to each, takes those it was appointed for, keeps their files
-//! and says when one is gone. Needs no repository of backups.
+//! Cluster snapshots on this member: it adds its description to each, takes those assigned to it,
+//! keeps their files and reports lost ones. No backup repository is needed.
 //!
-//! One loop, on a thread of its own: look at the truth and at the folder, decide one step (`steps.rs`, pure),
-//! do it, look again. Whatever a killed daemon left is seen by the next one, and told.
+//! A loop on a separate thread compares the cluster state with the snapshot directory and executes
+//! one step at a time. It also detects and reports anything left by a killed daemon.
 
 mod keeper;
 mod steps;
@@ -20,48 +20,48 @@ use crate::postgres::Postgres;
 
 use keeper::Keeper;
 
-/// Where the files lie. May be a mount point or a link to a larger disk.
+/// The snapshot directory. It may be a mount point or a link to a larger disk.
 pub fn folder(state_dir: &Path) -> PathBuf {
     state_dir.join("snapshots")
 }
 
-/// What is needed.
+/// The inputs to `start`.
 pub struct Place {
-    /// Own name.
+    /// This member's name.
     pub me: MemberName,
-    /// The server; none on a witness.
+    /// The local PostgreSQL; `None` on a witness.
     pub postgres: Option<Postgres>,
-    /// Where the files lie.
+    /// The snapshot directory.
     pub folder: PathBuf,
-    /// Where this member archives to, as configured.
+    /// This member's configured backup repository.
     pub repository: Option<String>,
-    /// The newest board.
+    /// The latest status.
     pub board: watch::Receiver<Arc<Board>>,
-    /// Whether the truth here is not older than this process.
+    /// Whether this member has applied everything that was committed when it started.
     pub is_current: watch::Receiver<bool>,
-    /// The way to the leader.
+    /// Proposes commands to the leader.
     pub propose: Arc<dyn Propose>,
-    /// One copy of the server at a time, whoever wants it.
+    /// Allows only one backup or snapshot of the server at a time.
     pub turn: Arc<Mutex<()>>,
 }
 
-/// Begins to look.
+/// Starts the snapshot thread.
 ///
 /// # Errors
-/// No thread.
-pub fn start(place: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<()> {
+/// The thread or its runtime could not be created.
+pub fn start(context: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("a runtime for snapshots")?;
+        .context("could not create the snapshot runtime")?;
     let handle = runtime.handle().clone();
     std::thread::Builder::new()
         .name("clusterd-snap".to_owned())
         .spawn(move || {
-            runtime.block_on(Keeper::new(place, handle).run(shutdown));
-            // A disk that stands still must not hold up the end.
+            runtime.block_on(Keeper::new(context, handle).run(shutdown));
+            // A stalled disk must not delay the exit.
             runtime.shutdown_background();
         })
-        .context("a thread for snapshots")?;
+        .context("could not start the snapshot thread")?;
     Ok(())
 }

@@ -1,87 +1,88 @@
-//! What this member does next about snapshots. Pure: the truth and the folder in, one step out.
+//! Chooses this member's next snapshot step, as a pure function of the cluster state and the
+//! directory listing.
 
 use std::collections::BTreeMap;
 
 use cluster_core::model::snapshot::Snapshot;
 use cluster_core::model::{ClusterState, MemberName, SnapshotId};
 
-/// What is looked at. The truth is current.
+/// The inputs to `next`. The cluster state must be current.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
-    /// Own name.
+    /// This member's name.
     pub me: &'a MemberName,
-    /// The truth.
+    /// The cluster state.
     pub state: &'a ClusterState,
-    /// The snapshot that this process takes now.
+    /// The snapshot that this process is taking.
     pub running: Option<&'a SnapshotId>,
-    /// What lies in the folder: names and sizes.
+    /// Names and sizes of the entries in the snapshot directory.
     pub files: &'a BTreeMap<String, u64>,
 }
 
 /// One step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Add this member's part.
+    /// Add this member's description to the snapshot.
     Describe(SnapshotId),
-    /// Take it.
+    /// Take the snapshot.
     Take(SnapshotId),
-    /// Give it up; why.
+    /// Mark the snapshot as failed, with the reason.
     Fail(SnapshotId, String),
-    /// Its file is gone; how.
+    /// Mark the snapshot's file as lost, with the reason.
     Lose(SnapshotId, String),
-    /// A file or folder that nothing needs.
+    /// Remove an obsolete file or directory.
     Remove(String),
 }
 
-/// A file that says that taking has begun.
+/// Name of the marker file showing that a snapshot was started.
 pub fn begun(id: &SnapshotId) -> String {
     format!("{id}.begun")
 }
 
-/// The file of a complete snapshot.
+/// Name of a complete snapshot's file.
 pub fn file(id: &SnapshotId) -> String {
     format!("{id}.tar")
 }
 
-/// The folder of a copy until it is packed. Of its own: what an earlier daemon started may still write into
-/// another one.
+/// Name of the directory that holds the copy until it is packed. Each snapshot has its own, because
+/// a copy started by an earlier daemon may still be writing.
 pub fn spool(id: &SnapshotId) -> String {
     format!("{id}.spool")
 }
 
-/// The next step; none: all is as it should be.
-pub fn next(seen: &Seen<'_>) -> Option<Step> {
-    let open = seen.state.snapshots.iter().find(|(_, it)| it.is_open());
-    let open_step = open.and_then(|(id, snapshot)| open_step(seen, id, snapshot));
-    open_step.or_else(|| lost(seen)).or_else(|| left_over(seen))
+/// The next step, or `None` if there is nothing to do.
+pub fn next(inputs: &Seen<'_>) -> Option<Step> {
+    let open = inputs.state.snapshots.iter().find(|(_, snapshot)| snapshot.is_open());
+    let open_step = open.and_then(|(id, snapshot)| open_step(inputs, id, snapshot));
+    open_step.or_else(|| lost(inputs)).or_else(|| left_over(inputs))
 }
 
-fn open_step(seen: &Seen<'_>, id: &SnapshotId, snapshot: &Snapshot) -> Option<Step> {
-    if snapshot.asked.contains(seen.me) && !snapshot.parts.contains_key(seen.me) {
+fn open_step(inputs: &Seen<'_>, id: &SnapshotId, snapshot: &Snapshot) -> Option<Step> {
+    if snapshot.asked.contains(inputs.me) && !snapshot.parts.contains_key(inputs.me) {
         return Some(Step::Describe(id.clone()));
     }
-    if snapshot.taker != *seen.me || seen.running == Some(id) {
+    if snapshot.taker != *inputs.me || inputs.running == Some(id) {
         return None;
     }
-    Some(match seen.files.contains_key(&begun(id)) {
+    Some(match inputs.files.contains_key(&begun(id)) {
         true => {
-            let why = format!("clusterd of {} ended while it took it", seen.me);
+            let why = format!("clusterd on {} stopped while taking the snapshot", inputs.me);
             Step::Fail(id.clone(), why)
         }
         false => Step::Take(id.clone()),
     })
 }
 
-/// A file that should be here and is not.
-fn lost(seen: &Seen<'_>) -> Option<Step> {
-    let own = seen.state.snapshots.iter();
-    let mut own = own.filter(|(_, it)| it.taker == *seen.me);
+/// Finds a snapshot whose file on this member is missing or has the wrong size.
+fn lost(inputs: &Seen<'_>) -> Option<Step> {
+    let own = inputs.state.snapshots.iter();
+    let mut own = own.filter(|(_, snapshot)| snapshot.taker == *inputs.me);
     own.find_map(|(id, snapshot)| {
         let wanted = snapshot.file()?.bytes;
-        let why = match seen.files.get(&file(id)) {
-            None => format!("its file is gone from {}", seen.me),
+        let why = match inputs.files.get(&file(id)) {
+            None => format!("its file is missing on {}", inputs.me),
             Some(found) if *found != wanted => {
-                format!("its file on {} has {found} bytes, not {wanted}", seen.me)
+                format!("its file on {} has {found} bytes, not {wanted}", inputs.me)
             }
             Some(_) => return None,
         };
@@ -89,23 +90,23 @@ fn lost(seen: &Seen<'_>) -> Option<Step> {
     })
 }
 
-fn left_over(seen: &Seen<'_>) -> Option<Step> {
+fn left_over(inputs: &Seen<'_>) -> Option<Step> {
     let is_needed = |name: &String| {
-        let (id, end) = name.split_once('.').unwrap_or((name, ""));
+        let (id, extension) = name.split_once('.').unwrap_or((name, ""));
         let Ok(id) = id.parse::<SnapshotId>() else {
-            // Not of ours.
+            // Not a snapshot file.
             return true;
         };
-        if seen.running == Some(&id) {
+        if inputs.running == Some(&id) {
             return true;
         }
-        let Some(snapshot) = seen.state.snapshots.get(&id) else {
+        let Some(snapshot) = inputs.state.snapshots.get(&id) else {
             return false;
         };
-        let is_own = snapshot.taker == *seen.me;
-        is_own && (snapshot.is_open() || end == "tar" && snapshot.file().is_some())
+        let is_own = snapshot.taker == *inputs.me;
+        is_own && (snapshot.is_open() || extension == "tar" && snapshot.file().is_some())
     };
-    let mut files = seen.files.keys();
+    let mut files = inputs.files.keys();
     let name = files.find(|name| !is_needed(name))?;
     Some(Step::Remove(name.clone()))
 }
@@ -148,7 +149,7 @@ mod tests {
             epoch: Epoch(1),
             recipients: Vec::new(),
             asked: BTreeSet::from([name("a"), name("b")]),
-            parts: parts.iter().map(|it| (name(it), part.clone())).collect(),
+            parts: parts.iter().map(|member| (name(member), part.clone())).collect(),
             stage,
         };
         ClusterState {
@@ -172,13 +173,13 @@ mod tests {
         assert_eq!(ask("a", &fresh, &[], false), Some(Step::Describe(id())));
         assert_eq!(ask("b", &fresh, &[], false), Some(Step::Describe(id())));
         assert_eq!(ask("newcomer", &fresh, &[], false), None);
-        let told = state(Stage::Processing, &["a", "b"]);
-        assert_eq!(ask("a", &told, &[], false), None);
-        assert_eq!(ask("b", &told, &[], false), Some(Step::Take(id())));
+        let described = state(Stage::Processing, &["a", "b"]);
+        assert_eq!(ask("a", &described, &[], false), None);
+        assert_eq!(ask("b", &described, &[], false), Some(Step::Take(id())));
         let files = [(begun(&id()), 0)];
-        assert_eq!(ask("b", &told, &files, true), None);
-        let given_up = ask("b", &told, &files, false);
-        assert!(matches!(given_up, Some(Step::Fail(..))), "{given_up:?}");
+        assert_eq!(ask("b", &described, &files, true), None);
+        let failed_step = ask("b", &described, &files, false);
+        assert!(matches!(failed_step, Some(Step::Fail(..))), "{failed_step:?}");
     }
 
     #[test]
@@ -192,9 +193,9 @@ mod tests {
             major: 15,
         };
         let whole = state(Stage::Completed(file_of(7)), &["b"]);
-        let there = [(file(&id()), 7)];
-        assert_eq!(ask("b", &whole, &there, false), None);
-        assert_eq!(ask("a", &whole, &[], false), None, "it is not kept there");
+        let present = [(file(&id()), 7)];
+        assert_eq!(ask("b", &whole, &present, false), None);
+        assert_eq!(ask("a", &whole, &[], false), None, "only the taker keeps the file");
         for files in [vec![], vec![(file(&id()), 6)]] {
             let lost = ask("b", &whole, &files, false);
             assert!(matches!(lost, Some(Step::Lose(..))), "{files:?}: {lost:?}");
@@ -206,11 +207,11 @@ mod tests {
             let step = ask("b", &failed, &files, false);
             assert_eq!(step, Some(Step::Remove(left.clone())));
             assert_eq!(ask("b", &failed, &files, true), None, "it is being written");
-            let nobodys = ask("b", &ClusterState::default(), &files, false);
-            assert_eq!(nobodys, Some(Step::Remove(left)));
+            let orphaned = ask("b", &ClusterState::default(), &files, false);
+            assert_eq!(orphaned, Some(Step::Remove(left)));
         }
         let foreign = [("lost+found".to_owned(), 0), ("notes.txt".to_owned(), 7)];
         let step = ask("b", &failed, &foreign, false);
-        assert_eq!(step, None, "what is not ours is left alone");
+        assert_eq!(step, None, "unrelated files are left alone");
     }
 }

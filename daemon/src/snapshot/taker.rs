@@ -1,4 +1,5 @@
-//! Takes one snapshot: room first, the copy, everybody's part, the file, and then the truth is told.
+//! Takes one snapshot: checks disk space, copies the server, collects the members' descriptions,
+//! packs the file and reports the outcome.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,35 +19,36 @@ use crate::telemetry;
 
 use super::{Place, steps};
 
-/// A member that has not added its part this long after the copy is complete is missing in it.
+/// How long to wait after the copy for the members' descriptions; later ones are left out.
 const PARTS_LIMIT: Duration = Duration::from_secs(10);
 
-/// The truth is told again after this; the leader gives a snapshot up whose taker is silent for long.
+/// Delay before retrying a proposal. The leader fails a snapshot whose taker stays unreachable.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// What must stay free beside twice the database. Unit: bytes.
+/// Bytes that must stay free in addition to twice the database size.
 const RESERVE: u64 = 64 << 20;
 
-/// One that is being taken.
+/// A snapshot in progress.
 pub(super) struct Taker {
     pub place: Arc<Place>,
     pub id: SnapshotId,
 }
 
 impl Taker {
-    /// Ends when the truth knows how it ended. `refused`: it cannot even begin.
+    /// Runs until the outcome is in the cluster state. `refused` is an error that prevents the
+    /// snapshot from starting.
     pub async fn run(self, refused: Option<String>) {
-        tracing::info!(id = %self.id, "a snapshot begins");
+        tracing::info!(id = %self.id, "snapshot started");
         let taken = match refused {
             Some(why) => Err(why),
             None => self.take().await,
         };
-        // Whatever became of it: the copy has no use any more, and takes the room of a whole database.
+        // The copy is as large as the database and no longer needed, whatever the outcome.
         let spool = self.place.folder.join(steps::spool(&self.id));
         let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(spool)).await;
         let command = match taken {
             Ok(file) => {
-                tracing::info!(id = %self.id, bytes = file.bytes, end = %file.end, "a snapshot is packed");
+                tracing::info!(id = %self.id, bytes = file.bytes, end = %file.end, "snapshot completed");
                 Command::CompleteSnapshot {
                     id: self.id.clone(),
                     member: self.place.me.clone(),
@@ -54,7 +56,7 @@ impl Taker {
                 }
             }
             Err(why) => {
-                tracing::warn!(id = %self.id, why, "a snapshot failed");
+                tracing::warn!(id = %self.id, why, "snapshot failed");
                 Command::FailSnapshot {
                     id: self.id.clone(),
                     why,
@@ -64,7 +66,7 @@ impl Taker {
         self.tell(command).await;
     }
 
-    /// Until it is known, or the truth says otherwise.
+    /// Proposes the outcome until it is applied or rejected.
     async fn tell(&self, mut command: Command) {
         loop {
             match self.place.propose.propose(command.clone()).await {
@@ -74,7 +76,7 @@ impl Taker {
                         break;
                     };
                     let why = why.to_string();
-                    tracing::warn!(%id, why, "a snapshot failed");
+                    tracing::warn!(%id, why, "snapshot failed");
                     command = Command::FailSnapshot { id, why };
                 }
                 Err(ProposeError::NoLeader(_) | ProposeError::Unknown) => {
@@ -82,29 +84,29 @@ impl Taker {
                 }
             }
         }
-        // Before it is looked at again as one that nobody takes.
-        let mut board = self.place.board.clone();
+        // Wait for the local state, or the loop would treat the snapshot as abandoned.
+        let mut status = self.place.board.clone();
         let is_over =
-            |state: &ClusterState| state.snapshots.get(&self.id).is_none_or(|it| !it.is_open());
-        let _ = board.wait_for(|board| is_over(&board.state)).await;
+            |state: &ClusterState| state.snapshots.get(&self.id).is_none_or(|snapshot| !snapshot.is_open());
+        let _ = status.wait_for(|status| is_over(&status.state)).await;
     }
 
     fn record(&self, state: &ClusterState) -> Result<Snapshot, String> {
         let found = state.snapshots.get(&self.id);
-        let found = found.ok_or("the cluster does not know it any more")?;
+        let found = found.ok_or("the snapshot is no longer in the cluster state")?;
         match found.status() {
             _ if found.is_open() => {}
             (status, why) => {
                 let why = why.unwrap_or_default();
-                return Err(format!("it is {} already: {why}", status.word()));
+                return Err(format!("the snapshot is already {}: {why}", status.word()));
             }
         }
-        // A copy across a failover is of two histories, and one of a standby that was promoted meanwhile
-        // is of the wrong one [hazards K10].
+        // A copy that spans a failover mixes two histories, and a copy of a standby that was
+        // promoted meanwhile has the wrong one.
         match state.epoch() == found.epoch {
             true => Ok(found.clone()),
             false => Err(format!(
-                "epoch {} began while it was taken in epoch {}",
+                "epoch {} began while the snapshot of epoch {} was being taken",
                 state.epoch(),
                 found.epoch
             )),
@@ -112,27 +114,27 @@ impl Taker {
     }
 
     async fn take(&self) -> Result<SnapshotFile, String> {
-        let place = &self.place;
-        let postgres = place
+        let context = &self.place;
+        let postgres = context
             .postgres
             .as_ref()
             .ok_or("this member has no PostgreSQL")?;
-        let state = || Arc::clone(&place.board.borrow().state);
+        let state = || Arc::clone(&context.board.borrow().state);
         let recipients = self.recipients(&state())?;
         let began_unix_ms = now_unix_ms();
-        let _turn = place
+        let _guard = context
             .turn
             .try_lock()
-            .map_err(|_| format!("{} is taking a backup", place.me))?;
+            .map_err(|_| format!("{} is taking a backup", context.me))?;
         self.require_room(postgres).await?;
-        let spool = place.folder.join(steps::spool(&self.id));
+        let spool = context.folder.join(steps::spool(&self.id));
         let copied = self.copy(postgres, &spool).await?;
         let ended_unix_ms = now_unix_ms();
         self.parts().await?;
         let state = state();
         self.record(&state)?;
-        let on = state.granted().map(|reign| reign.timeline);
-        if on != Some(copied.timeline) {
+        let primary_timeline = state.granted().map(|epoch_state| epoch_state.timeline);
+        if primary_timeline != Some(copied.timeline) {
             return Err(format!(
                 "the copy is on timeline {}, not the primary's",
                 copied.timeline
@@ -141,7 +143,7 @@ impl Taker {
         let facts = Facts {
             id: self.id.clone(),
             state: (*state).clone(),
-            taker: place.me.clone(),
+            taker: context.me.clone(),
             major: postgres.major().0,
             timeline: copied.timeline,
             end: copied.end,
@@ -149,7 +151,7 @@ impl Taker {
             ended_unix_ms,
             recipients,
         };
-        let into = place.folder.join(steps::file(&self.id));
+        let into = context.folder.join(steps::file(&self.id));
         let (major, start) = (facts.major, copied.start);
         let (timeline, end) = (copied.timeline, copied.end);
         let files = copied.files;
@@ -171,21 +173,22 @@ impl Taker {
 
     fn recipients(&self, state: &ClusterState) -> Result<Vec<Recipient>, String> {
         let wanted = self.record(state)?.recipients;
-        wanted.iter().map(|it| it.parse()).collect()
+        wanted.iter().map(|recipient| recipient.parse()).collect()
     }
 
-    /// The copy and its compressed form lie there together, and then that and the file.
+    /// Requires twice the database size: the copy and its compressed form coexist, and then that
+    /// form and the final file.
     async fn require_room(&self, postgres: &Postgres) -> Result<(), String> {
         let (postgres, folder) = (postgres.clone(), self.place.folder.clone());
-        let looked = tokio::task::spawn_blocking(move || {
+        let sizes = tokio::task::spawn_blocking(move || {
             let size = postgres.data_bytes();
             (size, free_bytes(&folder))
         });
-        let (size, has) = looked.await.map_err(|error| error.to_string())?;
+        let (size, available) = sizes.await.map_err(|error| error.to_string())?;
         let needs = size * 2 + RESERVE;
-        match has < needs {
+        match available < needs {
             true => Err(format!(
-                "no room in {}: needs {needs} bytes, has {has}",
+                "not enough disk space in {}: {needs} bytes needed, {available} available",
                 self.place.folder.display()
             )),
             false => Ok(()),
@@ -201,19 +204,20 @@ impl Taker {
         let label = format!("snapshot {}", self.id);
         let copying = postgres.base_backup_into(spool, &label, progress);
         tokio::pin!(copying);
-        let mut board = self.place.board.clone();
-        let voided = async {
-            let voided = board.wait_for(|board| self.record(&board.state).is_err());
-            match voided.await {
-                Ok(board) => self.record(&board.state).err().unwrap_or_default(),
-                Err(_closed) => "this daemon stops".to_owned(),
+        let mut status = self.place.board.clone();
+        let invalidated = async {
+            let invalidated = status.wait_for(|status| self.record(&status.state).is_err());
+            match invalidated.await {
+                Ok(status) => self.record(&status.state).err().unwrap_or_default(),
+                Err(_closed) => "clusterd is shutting down".to_owned(),
             }
         };
         let why = tokio::select! {
             copied = &mut copying => return copied.map_err(|error| telemetry::chain(&error)),
-            why = voided => why,
+            why = invalidated => why,
         };
-        // Told at once. The copy is not ended: the order to the guard would end a rewind as well.
+        // Report the failure now, but let the copy finish: the guard request that stops it would
+        // also stop a rewind.
         let fail = Command::FailSnapshot {
             id: self.id.clone(),
             why: why.clone(),
@@ -223,20 +227,20 @@ impl Taker {
         Err(why)
     }
 
-    /// Waits until everybody has added its part, but not for ever.
+    /// Waits, with a timeout, until every member has added its description.
     async fn parts(&self) -> Result<(), String> {
-        let mut board = self.place.board.clone();
+        let mut status = self.place.board.clone();
         let is_ready = |state: &ClusterState| match self.record(state) {
-            Ok(record) => record.asked.iter().all(|it| record.parts.contains_key(it)),
+            Ok(record) => record.asked.iter().all(|member| record.parts.contains_key(member)),
             Err(_) => true,
         };
-        let ready = board.wait_for(|board| is_ready(&board.state));
-        // Late ones are missing, which the catalogue says of them.
+        let ready = status.wait_for(|status| is_ready(&status.state));
+        // Late members are listed as missing in the catalog.
         let _ = tokio::time::timeout(PARTS_LIMIT, ready).await;
         let state = Arc::clone(&self.place.board.borrow().state);
         match self.record(&state)?.parts.contains_key(&self.place.me) {
             true => Ok(()),
-            false => Err("this member's own part could not be added".to_owned()),
+            false => Err("could not add this member's description to the snapshot".to_owned()),
         }
     }
 }
