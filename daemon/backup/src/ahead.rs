@@ -1,8 +1,9 @@
-//! Segments that recovery will ask for, fetched while it replays the ones before.
+//! `clusterd-backup ahead`: prefetches WAL segments while recovery replays earlier ones.
 //!
-//! Recovery runs one command a segment and waits for it. Each leaves the next ones to a process that goes on beside
-//! recovery, several at once, and ends when enough lie ready: the folder never holds more than [`ROOM`]. PostgreSQL
-//! stops it together with recovery, as both are in one process group.
+//! Recovery runs `restore_command` for one segment at a time and waits for it. Each invocation can
+//! start a background process that fetches the next segments concurrently and exits when enough are
+//! ready, so the directory never holds more than [`MAX_PREFETCH_BYTES`]. The process is in
+//! recovery's process group, so PostgreSQL stops both together.
 
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
@@ -22,67 +23,68 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::fetch_command::Archive;
 
-/// So much lies ready at most. Unit: bytes. Judgement: at a replay of 100 MB a second it covers a second of a store that
-/// stands still.
+/// At a replay rate of 100 MB/s this covers a one-second stall of the object store.
 const ROOM: u64 = 128 << 20;
-/// So many segments at most: small ones are fetched faster than they are asked for.
+/// Small segments are fetched faster than recovery requests them, so their number is capped too.
 const MOST: u64 = 32;
-/// So many are fetched at once.
 const AT_ONCE: usize = 4;
-/// Nothing is fetched ahead on a volume that has not so many times the room.
+/// Prefetching is skipped unless the volume has this multiple of the prefetch size free.
 const SPARE: u64 = 4;
-/// How often a segment that is on its way is looked for.
+/// How often to check for a segment that is being downloaded.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Held by the process that fetches.
+/// The lock file that the prefetch process holds.
 const LOCK: &str = "lock";
-/// The newest segment that recovery has asked for.
+/// The file that names the newest segment recovery has requested.
 const ASKED: &str = "asked";
 
-/// What the process is told.
+/// Arguments of `ahead`.
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
     archive: Archive,
-    /// Size of a segment, in bytes.
+    /// Set the WAL segment size, in bytes.
     #[arg(long)]
     segment: u64,
-    /// Where to.
+    /// Store the segments in this directory.
     folder: PathBuf,
 }
 
-/// The folder.
+/// The directory of prefetched segments.
 pub struct Ahead(PathBuf);
 
 impl Ahead {
-    /// On the volume of the file that recovery waits for.
+    /// Uses a directory next to `path`, the file that recovery waits for, so both are on one
+    /// volume.
     pub fn beside(path: &Path) -> Ahead {
         Ahead(path.with_file_name(AHEAD))
     }
 
-    /// Puts a segment in place that lies ready, or is on its way; false when it is to be fetched.
+    /// Moves a prefetched segment to `to`, waiting if it is being downloaded. Returns false if the
+    /// caller has to fetch it.
     pub fn take(&self, name: &WalName, to: &Path) -> bool {
         let file = self.0.join(name.as_str());
         loop {
-            let is_coming = wal::unfinished(&file).exists() && self.lock().is_none();
+            let is_downloading = wal::unfinished(&file).exists() && self.lock().is_none();
             if fs::rename(&file, to).is_ok() {
                 return true;
             }
-            if !is_coming {
+            if !is_downloading {
                 return false;
             }
             std::thread::sleep(LOOK);
         }
     }
 
-    /// Tells how far recovery is, and has the next segments fetched. `path` holds the one that was asked for.
+    /// Records the progress of recovery and starts a prefetch process if one is needed. `path`
+    /// holds the requested segment.
     pub fn go_on(&self, archive: &Archive, name: &WalName, path: &Path) -> Result<()> {
-        let bytes = fs::metadata(path).context("look at the segment")?.len();
-        let size = SegmentSize::new(bytes).context("it has no size of a segment")?;
-        fs::create_dir_all(&self.0).context("make the folder")?;
-        let told = self.0.join(format!("{ASKED}.new"));
-        fs::write(&told, name.as_str()).context("tell how far recovery is")?;
-        fs::rename(&told, self.0.join(ASKED)).context("tell how far recovery is")?;
+        let bytes = fs::metadata(path).context("could not stat the WAL segment")?.len();
+        let size = SegmentSize::new(bytes).context("invalid WAL segment size")?;
+        fs::create_dir_all(&self.0).context("could not create the prefetch directory")?;
+        let temporary = self.0.join(format!("{ASKED}.new"));
+        fs::write(&temporary, name.as_str()).context("could not record recovery progress")?;
+        fs::rename(&temporary, self.0.join(ASKED)).context("could not record recovery progress")?;
         let ready = self.ready(name)?;
         if ready > depth(size) / 2 || self.lock().is_none() {
             return Ok(());
@@ -93,19 +95,19 @@ impl Ahead {
         command.args(["--database", &archive.database.to_string()]);
         command.args(["--segment", &size.bytes().to_string()]);
         command.arg(&self.0).stdin(Stdio::null());
-        // Recovery must not wait until somebody closes what it reads.
+        // Recovery must not wait for the child to close inherited pipes.
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        command.spawn().context("start a process")?;
+        command.spawn().context("could not start the prefetch process")?;
         Ok(())
     }
 
-    /// How many segments lie ready; removes what recovery has passed.
-    fn ready(&self, asked: &WalName) -> Result<u64> {
+    /// Counts the prefetched segments, and removes those that recovery has passed.
+    fn ready(&self, requested: &WalName) -> Result<u64> {
         let mut count = 0;
-        for entry in fs::read_dir(&self.0).context("read the folder")? {
+        for entry in fs::read_dir(&self.0).context("could not read the prefetch directory")? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             match WalName::parse(&name) {
-                Ok(name) if name <= *asked => drop(fs::remove_file(self.0.join(name.as_str()))),
+                Ok(name) if name <= *requested => drop(fs::remove_file(self.0.join(name.as_str()))),
                 Ok(_) => count += 1,
                 Err(_) => {}
             }
@@ -113,7 +115,7 @@ impl Ahead {
         Ok(count)
     }
 
-    /// None while another process fetches.
+    /// Returns `None` while another process is prefetching.
     fn lock(&self) -> Option<OwnedFd> {
         let file = OwnedFd::from(File::create(self.0.join(LOCK)).ok()?);
         let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
@@ -125,14 +127,15 @@ impl Ahead {
         size.segment(&WalName::parse(&name).ok()?)
     }
 
-    /// Fetches until enough lies ready, the archive ends, or something fails: recovery then asks for it itself, and tells.
+    /// Fetches until enough segments are ready, the archive ends or a fetch fails. After a failure,
+    /// recovery fetches that segment itself and reports the error.
     async fn fill(&self, repository: &Repository, database: u64, size: SegmentSize) {
-        let mut under_way = FuturesUnordered::new();
-        let mut is_over = false;
+        let mut in_flight = FuturesUnordered::new();
+        let mut is_done = false;
         let mut newest: Option<Segment> = None;
-        while let Some(asked) = self.asked(size) {
-            while !is_over && under_way.len() < AT_ONCE {
-                let Some(next) = next(asked, newest, depth(size)) else {
+        while let Some(requested) = self.asked(size) {
+            while !is_done && in_flight.len() < AT_ONCE {
+                let Some(next) = next(requested, newest, depth(size)) else {
                     break;
                 };
                 newest = Some(next);
@@ -143,21 +146,21 @@ impl Ahead {
                 if file.exists() {
                     continue;
                 }
-                // Whoever asks for it now waits.
+                // The temporary file makes a request for this segment wait for the download.
                 if File::create(wal::unfinished(&file)).is_err() {
                     return;
                 }
-                under_way.push(async move {
+                in_flight.push(async move {
                     let fetched = wal::fetch(repository, database, &name, &file).await;
-                    let is_there = matches!(fetched, Ok(true));
-                    if !is_there {
+                    let is_fetched = matches!(fetched, Ok(true));
+                    if !is_fetched {
                         let _ = fs::remove_file(wal::unfinished(&file));
                     }
-                    is_there
+                    is_fetched
                 });
             }
-            match under_way.next().await {
-                Some(is_there) => is_over |= !is_there,
+            match in_flight.next().await {
+                Some(is_fetched) => is_done |= !is_fetched,
                 None => return,
             }
         }
@@ -166,39 +169,39 @@ impl Ahead {
 
 /// Removes the prefetched segments of a stopped server, after its prefetcher has exited.
 pub fn discard(data: &Path) -> std::io::Result<()> {
-    let folder = data.join("pg_wal").join(AHEAD);
-    if !folder.try_exists()? {
+    let dir = data.join("pg_wal").join(AHEAD);
+    if !dir.try_exists()? {
         return Ok(());
     }
-    let lock = File::create(folder.join(LOCK))?;
+    let lock = File::create(dir.join(LOCK))?;
     flock(&lock, FlockOperation::LockExclusive)?;
     // A prefetcher that is only starting would create its lock file again.
-    let discarded = folder.with_extension("discarded");
-    fs::rename(folder, &discarded)?;
+    let discarded = dir.with_extension("discarded");
+    fs::rename(dir, &discarded)?;
     fs::remove_dir_all(discarded)
 }
 
-/// How many segments lie ready at most.
+/// The maximum number of prefetched segments.
 fn depth(size: SegmentSize) -> u64 {
     (ROOM / size.bytes()).clamp(1, MOST)
 }
 
-/// What to fetch after `newest`, with recovery at `asked`; none when that is far enough.
-fn next(asked: Segment, newest: Option<Segment>, depth: u64) -> Option<Segment> {
-    let newest = newest.filter(|it| it.timeline == asked.timeline);
-    let number = newest.map_or(asked.number, |it| it.number.max(asked.number)) + 1;
-    let timeline = asked.timeline;
-    (number <= asked.number + depth).then_some(Segment { timeline, number })
+/// The segment to fetch after `newest`, or `None` if that is more than `depth` ahead of recovery.
+fn next(requested: Segment, newest: Option<Segment>, depth: u64) -> Option<Segment> {
+    let newest = newest.filter(|segment| segment.timeline == requested.timeline);
+    let number = newest.map_or(requested.number, |segment| segment.number.max(requested.number)) + 1;
+    let timeline = requested.timeline;
+    (number <= requested.number + depth).then_some(Segment { timeline, number })
 }
 
-/// Fetches what comes next.
+/// Runs the prefetch process.
 pub async fn run(flags: &Flags) -> Result<()> {
     let ahead = Ahead(flags.folder.clone());
-    let size = SegmentSize::new(flags.segment).context("no size of a segment")?;
+    let size = SegmentSize::new(flags.segment).context("invalid WAL segment size")?;
     let Some(_lock) = ahead.lock() else {
         return Ok(());
     };
-    let volume = rustix::fs::statvfs(&ahead.0).context("how much room there is")?;
+    let volume = rustix::fs::statvfs(&ahead.0).context("could not determine free disk space")?;
     let free = volume.f_bavail.saturating_mul(volume.f_frsize);
     if free < SPARE * depth(size) * size.bytes() {
         return Ok(());
@@ -225,7 +228,7 @@ mod tests {
         assert_eq!(next(at(1, 7), None, 2), Some(at(1, 8)));
         assert_eq!(next(at(1, 7), Some(at(1, 8)), 2), Some(at(1, 9)));
         assert_eq!(next(at(1, 7), Some(at(1, 9)), 2), None);
-        // Recovery was faster, or has gone over to another timeline.
+        // Recovery overtook the prefetcher, or switched timelines.
         assert_eq!(next(at(1, 20), Some(at(1, 9)), 2), Some(at(1, 21)));
         assert_eq!(next(at(3, 8), Some(at(1, 9)), 2), Some(at(3, 9)));
         let depth = |bytes| depth(SegmentSize::new(bytes).expect("a size"));

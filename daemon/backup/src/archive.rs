@@ -1,4 +1,4 @@
-//! What is in the archive of one database: which objects hold which file, and the histories among them.
+//! Lists the WAL archive of one database and reads its timeline history files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -17,53 +17,53 @@ pub(crate) const IN_FLIGHT: u64 = 9;
 /// How long after a later segment was stored an earlier one is still expected, in milliseconds.
 const UPLOAD_GRACE_MS: i64 = 10_000;
 
-/// What a long page header says, at the beginning of each segment.
-/// Source: XLogLongPageHeaderData of PostgreSQL 14 to 18.
+/// The long page header at the start of each WAL segment (`XLogLongPageHeaderData` in PostgreSQL 14
+/// to 18).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     /// System identifier of the database.
     pub database: u64,
-    /// Where the segment begins.
+    /// The LSN at which the segment starts.
     pub begin: u64,
-    /// How large every segment is. Unit: bytes.
+    /// `wal_segment_size`, in bytes.
     pub bytes: u32,
 }
 
 impl SegmentHeader {
-    /// How much of a segment it takes.
+    /// The size of the header.
     pub const BYTES: usize = 40;
 
-    /// None when this is no beginning of a segment.
+    /// Returns `None` unless `head` is the start of a segment.
     pub fn parse(head: &[u8]) -> Option<SegmentHeader> {
         /// XLP_LONG_HEADER.
         const IS_LONG: u16 = 2;
         let info = u16::from_le_bytes(head.get(2..4)?.try_into().ok()?);
-        let eight = |at: usize| Some(u64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
+        let u64_at = |at: usize| Some(u64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
         let bytes = u32::from_le_bytes(head.get(32..36)?.try_into().ok()?);
         (info & IS_LONG != 0).then_some(SegmentHeader {
-            database: eight(24)?,
-            begin: eight(8)?,
+            database: u64_at(24)?,
+            begin: u64_at(8)?,
             bytes,
         })
     }
 }
 
-/// The archive as it was listed.
+/// A listing of the WAL archive.
 #[derive(Clone, Debug, Default)]
 pub struct Archive {
-    /// The objects of each file, sorted.
+    /// The sorted object names of each WAL file.
     pub objects: BTreeMap<WalName, Vec<String>>,
-    /// The lines of each history that could be read.
+    /// The timeline history files that could be read.
     pub histories: Histories,
-    /// What is wrong with the others.
+    /// The errors for history files that could not be read.
     pub problems: Vec<String>,
 }
 
 impl Archive {
-    /// Lists everything, and reads the histories.
+    /// Lists the archive and reads its timeline history files.
     ///
     /// # Errors
-    /// The archive cannot be listed.
+    /// Fails if the archive cannot be listed.
     pub async fn read(repository: &Repository, database: u64) -> Result<Archive, Error> {
         let mut archive = Archive::default();
         for object in repository.list(&names::wal(database)).await? {
@@ -99,9 +99,9 @@ impl Archive {
                 Err(error) => self.problems.push(chain(&error)),
             }
         }
-        // After a key was lost the same content is there again, for another one.
+        // After a key is lost, the same content may be archived again under another key.
         locked.retain(|(hash, _)| !read.contains(hash));
-        self.problems.extend(locked.into_iter().map(|(_, why)| why));
+        self.problems.extend(locked.into_iter().map(|(_, reason)| reason));
         let lines = texts.first().and_then(|text| parse_history(text));
         match (texts.len(), lines) {
             (0, _) => {}
@@ -109,7 +109,7 @@ impl Archive {
                 self.histories.insert(timeline, lines);
             }
             (1, None) => self.problems.push(format!(
-                "{} is no timeline history ({})",
+                "{} is not a valid timeline history file ({})",
                 timeline.history_file(),
                 objects.join(", ")
             )),
@@ -151,7 +151,7 @@ impl Archive {
         Ok(())
     }
 
-    /// The newest timeline that somebody used: the main line of everything that is here.
+    /// The newest timeline that has been used.
     pub fn main_line(&self, backups: &[Manifest]) -> TimelineId {
         let archived = self.objects.keys().filter(|name| name.is_segment());
         let real = self.histories.iter();
@@ -164,7 +164,7 @@ impl Archive {
             .unwrap_or(TimelineId::FIRST)
     }
 
-    /// Timelines that have segments but no history that can be read: what they come from is not known.
+    /// The timelines that have segments but no readable history file, so their ancestry is unknown.
     pub fn without_history(&self) -> BTreeSet<TimelineId> {
         let with_segments = self.objects.keys().filter(|name| name.is_segment());
         with_segments
@@ -175,21 +175,22 @@ impl Archive {
             .collect()
     }
 
-    /// The different contents of a file, by the hashes in its objects' names.
+    /// The distinct content hashes of a WAL file, taken from its object names.
     pub fn contents(&self, name: &WalName) -> BTreeSet<&str> {
         let objects = self.objects.get(name).map_or(&[][..], Vec::as_slice);
-        objects.iter().filter_map(|it| names::hash_of(it)).collect()
+        objects.iter().filter_map(|object| names::hash_of(object)).collect()
     }
 
-    /// How large segments are, by a readable one at either end of the archive; none without segments.
+    /// Reads the segment size from a segment at either end of the archive. Returns `None` if there
+    /// are no segments.
     ///
     /// # Errors
-    /// There are segments, and none can be read.
+    /// Fails if none of the sampled segments can be read.
     pub async fn segment_size(
         &self,
         repository: &Repository,
     ) -> Result<Option<SegmentSize>, Error> {
-        /// Damage is rare: a few are enough.
+        /// Damage is rare, so a few samples are enough.
         const TRIES: usize = 5;
         let segments = self.objects.iter().filter(|(name, _)| name.is_segment());
         let samples: Vec<_> = (segments.clone().rev().take(TRIES))
@@ -200,12 +201,12 @@ impl Archive {
             for object in objects {
                 match read_header(repository, object).await {
                     Ok(found) => {
-                        let size = found.and_then(|it| SegmentSize::new(it.bytes.into()));
+                        let size = found.and_then(|header| SegmentSize::new(header.bytes.into()));
                         if size.is_some() {
                             return Ok(size);
                         }
                         last = Err(Error::Refused(format!(
-                            "{object} does not begin as WAL does"
+                            "{object} has an invalid WAL segment header"
                         )));
                     }
                     Err(error) => last = Err(error),
@@ -241,22 +242,22 @@ pub(crate) async fn pruned_since(
     Ok(pruned)
 }
 
-/// The timeline whose history this is.
+/// The timeline of a history file, or `None` for another kind of file.
 fn history_of(name: &WalName) -> Option<TimelineId> {
     let digits = name.as_str().strip_suffix(".history")?;
     u32::from_str_radix(digits, 16).ok().map(TimelineId)
 }
 
-/// The timeline in the name of a file.
+/// The timeline in the name of a WAL file.
 pub fn timeline_of(name: &WalName) -> Option<TimelineId> {
     let digits = name.as_str().get(..8)?;
     u32::from_str_radix(digits, 16).ok().map(TimelineId)
 }
 
 pub(crate) async fn read_text(repository: &Repository, object: &str) -> Result<String, Error> {
-    let wanted = names::hash_of(object).unwrap_or_default().to_owned();
+    let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
     let failed = streams::broken("read", object);
-    let text = streams::read_object(repository, object, Some(&wanted), move |content| {
+    let text = streams::read_object(repository, object, Some(&expected_hash), move |content| {
         // A timeline history may name a restore point in any encoding.
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes).map_err(failed)?;
@@ -279,12 +280,12 @@ pub(crate) async fn read_header(
     head.await
 }
 
-/// An error with everything that led to it, in one line.
+/// Formats an error and its causes on one line.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {
-        // The object store's errors tell their causes themselves.
+        // Object store errors already include their causes.
         if !text.contains(&inner.to_string()) {
             text = format!("{text}: {inner}");
         }

@@ -1,4 +1,4 @@
-//! Whether the archive leads from a backup to a target without a hole. Pure.
+//! Checks that the archive has continuous WAL from a backup to a target. Performs no I/O.
 
 use cluster_core::model::{Lsn, TimelineId};
 
@@ -7,66 +7,67 @@ use crate::lineage::{self, Segment, SegmentSize};
 use crate::manifest::Manifest;
 use crate::names::WalName;
 
-/// What was asked for.
+/// The range of WAL to check.
 #[derive(Clone, Copy, Debug)]
 pub struct Question<'a> {
-    /// From where.
+    /// The backup that recovery starts from.
     pub backup: &'a Manifest,
-    /// Up to this position; without one, up to the newest segment.
+    /// The target LSN. `None` checks up to the newest segment.
     pub until: Option<Lsn>,
-    /// Without a position: up to this number at least. The server was told that it is there.
+    /// Without a target LSN, check at least up to this segment number, which was reported to the
+    /// server as archived.
     pub archived: Option<u64>,
-    /// How large segments are.
+    /// The WAL segment size.
     pub size: SegmentSize,
 }
 
-/// The answer.
+/// The result of a continuity check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Continuity {
-    /// Along which timeline recovery goes.
+    /// The timeline that recovery follows.
     pub timeline: TimelineId,
-    /// The segments it reads, in order, those that are there.
+    /// The segments that recovery needs and the archive has, in order.
     pub segments: Vec<WalName>,
-    /// The first moment there is: where the backup is consistent.
+    /// The first recoverable LSN, at which the backup becomes consistent.
     pub first: Lsn,
-    /// Recovery gets to here: the end of the last segment before a hole.
+    /// The last recoverable LSN: the end of the last segment before any gap.
     pub last: Lsn,
-    /// The segments it would read and that are not there, in order.
+    /// The segments that recovery needs and the archive lacks, in order.
     pub missing: Vec<WalName>,
-    /// Everything that is wrong.
+    /// The problems found.
     pub problems: Vec<String>,
 }
 
-/// Follows the timelines from where the backup's own WAL ends; a hole is among the problems.
-pub fn follow(archive: &Archive, question: Question) -> Continuity {
-    let mut answer = trace(archive, question);
-    answer.problems.extend(hole(&answer.missing));
-    answer
+/// Follows the timelines from the end of the backup's own WAL, and reports a gap as a problem.
+pub fn follow(archive: &Archive, query: Question) -> Continuity {
+    let mut result = trace(archive, query);
+    result.problems.extend(hole(&result.missing));
+    result
 }
 
-/// The same; a hole is told as what is missing alone.
-pub fn trace(archive: &Archive, question: Question) -> Continuity {
+/// Like [`follow`], but reports a gap only in [`Continuity::missing`].
+pub fn trace(archive: &Archive, query: Question) -> Continuity {
     let Question {
         backup,
         until,
         archived,
         size,
-    } = question;
+    } = query;
     let timeline = lineage::newest(&archive.histories, backup.timeline, backup.end);
     let path = lineage::path(&archive.histories, timeline);
     let name_of = |number| {
         let timeline = lineage::timeline_of(&path, size, number)?;
         WalName::parse(&size.name(Segment { timeline, number })).ok()
     };
-    let is_there = |number| name_of(number).is_some_and(|it| archive.objects.contains_key(&it));
+    let is_archived = |number| name_of(number).is_some_and(|name| archive.objects.contains_key(&name));
     let start = size.number(backup.needs_archive_from());
     let newest = archive.objects.keys().filter(|name| name.is_segment());
     let newest = newest
         .filter_map(|name| size.segment(name))
         .map(|segment| segment.number)
-        .filter(|number| *number >= start && is_there(*number))
+        .filter(|number| *number >= start && is_archived(*number))
         .max();
-    let mut answer = Continuity {
+    let mut result = Continuity {
         timeline,
         segments: Vec::new(),
         first: backup.end,
@@ -75,17 +76,17 @@ pub fn trace(archive: &Archive, question: Question) -> Continuity {
         problems: archive.problems.clone(),
     };
     for timeline in archive.without_history() {
-        answer.problems.push(format!(
-            "timeline {timeline} has segments, and its history {} is not there or cannot be read: \
-             recovery cannot get to it",
+        result.problems.push(format!(
+            "timeline {timeline} has archived segments, but its history file {} is missing \
+             or unreadable, so recovery cannot reach it",
             timeline.history_file()
         ));
     }
     let last = match (until, newest) {
-        (Some(at), newest) if newest.is_none_or(|it| it < size.number(at)) && at > backup.end => {
-            answer.problems.push(format!(
-                "the target {at} lies after the end of the archive ({})",
-                newest.map_or(backup.end, |it| size.begin(it + 1))
+        (Some(at), newest) if newest.is_none_or(|newest| newest < size.number(at)) && at > backup.end => {
+            result.problems.push(format!(
+                "the target {at} is after the end of the archive ({})",
+                newest.map_or(backup.end, |newest| size.begin(newest + 1))
             ));
             newest
         }
@@ -96,15 +97,15 @@ pub fn trace(archive: &Archive, question: Question) -> Continuity {
         let Some(name) = name_of(number) else {
             continue;
         };
-        match is_there(number) {
-            true => answer.segments.push(name),
-            false => answer.missing.push(name),
+        match is_archived(number) {
+            true => result.segments.push(name),
+            false => result.missing.push(name),
         }
-        if answer.missing.is_empty() {
-            answer.last = answer.last.max(size.begin(number + 1));
+        if result.missing.is_empty() {
+            result.last = result.last.max(size.begin(number + 1));
         }
     }
-    let needed = answer.segments.iter().filter_map(|name| {
+    let needed = result.segments.iter().filter_map(|name| {
         let contents = archive.contents(name).len();
         let objects = archive.objects.get(name)?;
         (contents > 1).then(|| {
@@ -115,14 +116,13 @@ pub fn trace(archive: &Archive, question: Question) -> Continuity {
             )
         })
     });
-    let twofold: Vec<String> = needed.collect();
-    answer.problems.extend(twofold);
-    answer
+    let conflicts: Vec<String> = needed.collect();
+    result.problems.extend(conflicts);
+    result
 }
 
-/// The names of what is missing; a long list is cut.
+/// Describes a gap, truncating a long list of segments.
 fn hole(missing: &[WalName]) -> Option<String> {
-    /// So many names are said.
     const NAMED: usize = 20;
     if missing.is_empty() {
         return None;
@@ -133,7 +133,7 @@ fn hole(missing: &[WalName]) -> Option<String> {
         more => format!(" and {more} more"),
     };
     Some(format!(
-        "a hole in the archive: {} missing: {}{more}",
+        "gap in the WAL archive: {} missing: {}{more}",
         match missing.len() {
             1 => "1 segment is".to_owned(),
             many => format!("{many} segments are"),
@@ -171,7 +171,7 @@ mod tests {
         }
     }
 
-    /// Segments 3 and 4 of timeline 1, then 5 to 7 of timeline 3 that left it within 5.
+    /// Segments 3 and 4 of timeline 1, then 5 to 7 of timeline 3, which forks in segment 5.
     fn archive() -> Archive {
         let mut archive = Archive::default();
         for (timeline, number) in [(1, 3), (1, 4), (3, 5), (3, 6), (3, 7)] {
@@ -200,13 +200,13 @@ mod tests {
     fn asked(archive: &Archive, until: Option<Lsn>) -> Continuity {
         let backup = backup();
         let size = SegmentSize::new(MIB16).expect("a size");
-        let question = Question {
+        let query = Question {
             backup: &backup,
             until,
             archived: None,
             size,
         };
-        follow(archive, question)
+        follow(archive, query)
     }
 
     #[test]
@@ -236,7 +236,8 @@ mod tests {
         assert_eq!(beyond.problems.len(), 2);
     }
 
-    /// As after a change of repository: the first backup there, of a standby whose last checkpoint is old.
+    /// After a change of repository, the first backup may come from a standby whose last checkpoint
+    /// is old.
     #[test]
     fn wal_that_the_backup_brings_is_no_hole() {
         let mut archive = archive();
@@ -248,13 +249,13 @@ mod tests {
         };
         let size = SegmentSize::new(MIB16).expect("a size");
         let ask = |backup: &Manifest| {
-            let question = Question {
+            let query = Question {
                 backup,
                 until: None,
                 archived: None,
                 size,
             };
-            follow(&archive, question)
+            follow(&archive, query)
         };
         assert_eq!(ask(&backup).missing, [name(1, 3), name(1, 4)]);
         backup.files = vec![StoredFile::of(manifest::OWN_WAL, Vec::new())];

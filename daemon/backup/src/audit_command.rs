@@ -1,4 +1,4 @@
-//! `clusterd-backup audit`.
+//! `clusterd-backup audit`: reports gaps in the WAL archive.
 
 use std::process::ExitCode;
 
@@ -16,61 +16,62 @@ pub struct Flags {
     repository: Place,
     #[command(flatten)]
     unlock: Unlock,
-    /// Backups and WAL of this database (its system identifier); needed when there are several.
+    /// Audit the database with this system identifier. Required if the repository has several.
     #[arg(long)]
     database: Option<u64>,
-    /// The newest file of which the server was told that it is archived: everything up to it must be there.
+    /// Require all WAL up to this file, the newest that the server considers archived.
     #[arg(long)]
     archived: Option<String>,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Looks, and prints what was found.
+/// Audits the archive and prints the result.
 pub async fn audit(flags: &Flags) -> Result<ExitCode> {
     let repository = flags.repository.open(&flags.unlock).await?;
     let archived = flags.archived.as_deref().map(WalName::parse).transpose()?;
     let database = crate::database_of(&repository, flags.database).await?;
-    let found = survey::look(&repository, database, archived.as_ref()).await?;
+    let report = survey::look(&repository, database, archived.as_ref()).await?;
     match flags.json {
-        true => println!("{}", serde_json::to_string_pretty(&found)?),
-        false => print!("{}", text(&found)),
+        true => println!("{}", serde_json::to_string_pretty(&report)?),
+        false => print!("{}", text(&report)),
     }
-    Ok(match found.is_good() {
+    Ok(match report.is_good() {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     })
 }
 
-fn text(found: &Survey) -> String {
-    let mut text = match (&found.first, found.last) {
+fn text(report: &Survey) -> String {
+    let mut text = match (&report.first, report.last) {
         (Some(first), Some(last)) => format!(
-            "Every moment since {} can be restored (backup {}, {}), up to {last}: {} segments, {} backups.\n",
+            "Point-in-time recovery is possible from {} (backup {}, {}) to {last}: {} \
+             segments, {} backups.\n",
             moment(first.at_unix_ms),
             first.backup,
             first.lsn,
-            found.segments,
-            found.backups
+            report.segments,
+            report.backups
         ),
-        _ if found.backups == 0 => "There is no backup.\n".to_owned(),
-        _ => "No backup leads to the end of the archive: take one.\n".to_owned(),
+        _ if report.backups == 0 => "There is no backup.\n".to_owned(),
+        _ => "No backup has continuous WAL to the end of the archive: take a new backup.\n".to_owned(),
     };
-    if found.missing > 0 {
-        let more = match found.missing - found.names.len() {
+    if report.missing > 0 {
+        let more = match report.missing - report.names.len() {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
         text.push_str(&format!(
-            "HOLE: {} segments are missing: {}{more}\n",
-            found.missing,
-            found.names.join(", ")
+            "WAL GAP: {} segments are missing: {}{more}\n",
+            report.missing,
+            report.names.join(", ")
         ));
     }
-    for problem in &found.problems {
-        text.push_str(&format!("WRONG: {problem}\n"));
+    for problem in &report.problems {
+        text.push_str(&format!("PROBLEM: {problem}\n"));
     }
-    for name in &found.stray {
+    for name in &report.stray {
         text.push_str(&format!("Ignored stray file: {name}\n"));
     }
     text

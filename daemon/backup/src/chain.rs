@@ -1,5 +1,5 @@
-//! Backups that build on one another: a full one, and after it those that hold only what changed since the one before.
-//! To restore the last one takes all of them.
+//! Backup chains: a full backup and the incremental backups that depend on it. Restoring a backup
+//! needs all of its ancestors.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::manifest::{Listed, Manifest};
 use crate::{Error, Repository, names};
 
-/// How much of the data a backup holds itself.
+/// Whether a backup is full or incremental.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Extent {
-    /// All of it.
+    /// A full backup.
     #[default]
     Full,
-    /// All of it, although only what changed was asked for; why.
+    /// An incremental backup that fell back to a full one, with the reason.
     FullBecause(String),
     /// The output of `pg_basebackup --incremental`, as version 0.1.0 stored it, with its chain.
     Since(Vec<String>),
@@ -26,25 +26,26 @@ pub enum Extent {
         /// Restored sizes in bytes, under the names that the archives of a full backup would have.
         sizes: BTreeMap<String, u64>,
     },
-    /// What another program says of its own, which it restores itself.
+    /// An incremental pgBackRest backup, with a description. pgBackRest resolves the chain itself.
     OfEngine(String),
 }
 
 impl Extent {
-    /// Nothing else was asked for: an older version knows nothing else, and nothing is stored for it.
+    /// Whether this is a plain full backup. The field is then omitted, so that older versions can
+    /// read the manifest.
     pub fn is_plain(&self) -> bool {
         *self == Extent::Full
     }
 }
 
-/// What a backup is compared with.
+/// The type of a backup, which determines its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupType {
-    /// Nothing.
+    /// Has no parent.
     Full,
-    /// The newest full backup.
+    /// Its parent is the newest full backup.
     Differential,
-    /// The newest backup.
+    /// Its parent is the newest backup.
     Incremental,
 }
 
@@ -65,7 +66,7 @@ impl Manifest {
         matches!(self.extent, Extent::Blocks { .. })
     }
 
-    /// The names of those that it builds on, the full one first.
+    /// The IDs of this backup's ancestors, starting with the full backup.
     pub fn builds_on(&self) -> &[String] {
         match &self.extent {
             Extent::Full | Extent::FullBecause(_) | Extent::OfEngine(_) => &[],
@@ -73,11 +74,11 @@ impl Manifest {
         }
     }
 
-    /// For people.
+    /// Describes the backup's type for display.
     pub fn kind(&self) -> String {
         match &self.extent {
             Extent::Full => "full".to_owned(),
-            Extent::FullBecause(why) => format!("full, because {why}"),
+            Extent::FullBecause(reason) => format!("full, because {reason}"),
             Extent::OfEngine(text) => text.clone(),
             Extent::Since(chain) | Extent::Blocks { since: chain, .. } => match chain.last() {
                 Some(last) => format!("since {last}"),
@@ -87,32 +88,32 @@ impl Manifest {
     }
 }
 
-/// Everything that it takes to restore a backup, itself last.
+/// The backups needed to restore `last`, ending with `last` itself.
 ///
 /// # Errors
-/// The name of the first that is not there.
+/// Returns the ID of the first missing ancestor.
 pub fn of<'a>(backups: &'a [Manifest], last: &'a Manifest) -> Result<Vec<&'a Manifest>, &'a str> {
     let found = last.builds_on().iter().map(|id| {
         let mut all = backups.iter();
-        let found = all.find(|it| it.id == *id && it.database == last.database);
+        let found = all.find(|backup| backup.id == *id && backup.database == last.database);
         found.ok_or(id.as_str())
     });
     found.chain([Ok(last)]).collect()
 }
 
-/// Takes out what cannot be restored, because something that it builds on is gone.
+/// Moves backups with a missing ancestor from `backups` to `damaged`.
 pub fn whole_ones(listed: Listed) -> Listed {
     let Listed {
         backups,
         mut damaged,
     } = listed;
-    let broken = backups.iter().filter_map(|it| {
-        let missing = of(&backups, it).err()?;
-        Some(Error::Refused(broken(&it.id, missing)))
+    let broken = backups.iter().filter_map(|backup| {
+        let missing = of(&backups, backup).err()?;
+        Some(Error::Refused(broken(&backup.id, missing)))
     });
     damaged.extend(broken.collect::<Vec<_>>());
-    let is_whole = |it: &&Manifest| of(&backups, it).is_ok();
-    let backups = backups.iter().filter(is_whole).cloned().collect();
+    let is_complete = |backup: &&Manifest| of(&backups, backup).is_ok();
+    let backups = backups.iter().filter(is_complete).cloned().collect();
     Listed { backups, damaged }
 }
 
@@ -124,7 +125,7 @@ pub async fn require_extensible(
     chain: &[Manifest],
 ) -> Result<(), Error> {
     for backup in chain {
-        let refuse = |why: &str| Err(Error::Refused(format!("backup {} {why}", backup.id)));
+        let refuse = |reason: &str| Err(Error::Refused(format!("backup {} {reason}", backup.id)));
         if matches!(backup.extent, Extent::Since(_)) {
             return refuse("has the incremental format of version 0.1.0");
         }
@@ -150,9 +151,9 @@ pub async fn require_extensible(
     Ok(())
 }
 
-/// In words.
+/// The error message for a backup whose ancestor is missing.
 pub fn broken(id: &str, missing: &str) -> String {
-    format!("backup {id} builds on {missing}, which is not there")
+    format!("backup {id} depends on backup {missing}, which is missing")
 }
 
 #[cfg(test)]
@@ -193,14 +194,14 @@ mod tests {
             backup("d", since(&["x"])),
         ];
         let needed = of(&backups, &backups[2]).expect("whole");
-        let ids: Vec<&str> = needed.iter().map(|it| it.id.as_str()).collect();
+        let ids: Vec<&str> = needed.iter().map(|backup| backup.id.as_str()).collect();
         assert_eq!(ids, ["a", "b", "c"]);
         let damaged = Vec::new();
         let listed = whole_ones(Listed { backups, damaged });
         assert_eq!(listed.backups.len(), 3);
         assert_eq!(
             listed.damaged[0].to_string(),
-            "backup d builds on x, which is not there"
+            "backup d depends on backup x, which is missing"
         );
     }
 

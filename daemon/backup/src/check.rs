@@ -1,4 +1,4 @@
-//! Whether a store can be a repository, and what these credentials may do there: tried, not asked.
+//! Probes whether a store can serve as a repository, and which operations the credentials allow.
 
 use std::io::Write as _;
 
@@ -8,70 +8,69 @@ use crate::archive::chain;
 use crate::repository::Put;
 use crate::{Error, Repository, upload};
 
-/// Below it the objects lie that are tried; no database has such an identifier.
+/// The prefix of the test objects. It cannot clash with a system identifier.
 const FOLDER: &str = "check";
 
-/// More than one part of an upload. Unit: bytes.
+/// Larger than one part of a multipart upload, in bytes.
 const LARGE: usize = 9 << 20;
 
-/// One thing that was tried.
+/// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tried {
-    /// What, in a few words.
+    /// A short description of the operation.
     pub what: &'static str,
-    /// None: it can be done. Else why not.
+    /// The error, or `None` if the operation succeeded.
     pub problem: Option<String>,
 }
 
-/// All that was tried, in order.
+/// The results of a probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Check {
-    /// Each.
+    /// The operations, in the order they were attempted.
     pub tried: Vec<Tried>,
-    /// Something that was there was replaced: whoever archives there loses what is there already.
+    /// The store overwrote an existing object, so archiving to it could destroy data.
     pub is_overwritten: bool,
 }
 
-/// Stores something.
 const PUT: &str = "store an object";
-const AGAIN: &str = "leave alone what is there";
-const PARTS: &str = "store a large object in parts";
+const AGAIN: &str = "refuse to overwrite an object";
+const PARTS: &str = "store a multipart object";
 const READ: &str = "read";
 const LIST: &str = "list";
 const DELETE: &str = "delete";
 
 impl Check {
-    /// Whether a member can archive and back up with these credentials.
+    /// Whether a member can archive WAL and take backups with these credentials.
     pub fn can_be_written(&self) -> bool {
-        let can = |what: &str| {
-            let tried = self.tried.iter().find(|it| it.what == what);
-            tried.is_some_and(|it| it.problem.is_none())
+        let can = |operation: &str| {
+            let tried = self.tried.iter().find(|step| step.what == operation);
+            tried.is_some_and(|step| step.problem.is_none())
         };
         can(PUT) && can(AGAIN) && can(PARTS) && !self.is_overwritten
     }
 
-    fn note<T>(&mut self, what: &'static str, outcome: Result<T, Error>) -> Option<T> {
+    fn note<T>(&mut self, operation: &'static str, outcome: Result<T, Error>) -> Option<T> {
         let (found, problem) = match outcome {
             Ok(found) => (Some(found), None),
             Err(error) => (None, Some(chain(&error))),
         };
-        self.tried.push(Tried { what, problem });
+        self.tried.push(Tried { what: operation, problem });
         found
     }
 }
 
-/// Tries it with objects of its own, and removes them where it may.
+/// Probes the store with test objects, and removes them if permitted.
 ///
 /// # Errors
-/// Another program keeps the repository, or it can only be read by its kind.
-pub async fn check(repository: &Repository, word: &str) -> Result<Check, Error> {
+/// Fails if the repository is managed by pgBackRest or is of a read-only kind.
+pub async fn check(repository: &Repository, run_id: &str) -> Result<Check, Error> {
     repository.require_writable()?;
-    let name = |of: &str| format!("{FOLDER}/{word}/{of}");
+    let name = |of: &str| format!("{FOLDER}/{run_id}/{of}");
     let (small, large) = (name("small"), name("large"));
     let mut check = Check::default();
     let put = repository.put_new(&small, Bytes::from_static(b"first"));
     if check.note(PUT, put.await).is_none() {
-        // There is nothing of ours to look at.
+        // No test object exists, so only the permissions can be checked.
         check.note(READ, repository.get(&small).await);
         check.note(LIST, repository.list(FOLDER).await);
         return Ok(check);
@@ -93,13 +92,13 @@ pub async fn check(repository: &Repository, word: &str) -> Result<Check, Error> 
     let read = repository.get(&small).await.and_then(|found| match found {
         Some(text) if text == "first" => Ok(()),
         Some(_) => Err(overwrites()),
-        None => Err(Error::Refused("it is not there".to_owned())),
+        None => Err(Error::Refused("the test object is missing".to_owned())),
     });
     check.note(READ, read);
-    let listed = repository.list(&format!("{FOLDER}/{word}")).await;
+    let listed = repository.list(&format!("{FOLDER}/{run_id}")).await;
     let listed = listed.and_then(|names| match names.contains(&small) {
         true => Ok(()),
-        false => Err(Error::Refused(format!("{small} is not in the list"))),
+        false => Err(Error::Refused(format!("{small} is missing from the listing"))),
     });
     check.note(LIST, listed);
     let mut deleted = Ok(());
@@ -111,9 +110,9 @@ pub async fn check(repository: &Repository, word: &str) -> Result<Check, Error> 
 }
 
 fn overwrites() -> Error {
-    let why =
-        "it replaces what is there: a store that knows no conditional puts cannot be a repository";
-    Error::Refused(why.to_owned())
+    let reason =
+        "the store overwrote an existing object; a repository requires conditional writes";
+    Error::Refused(reason.to_owned())
 }
 
 #[cfg(test)]
@@ -122,12 +121,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_directory_can_be_a_repository_and_nothing_is_left() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = Repository::open(&place.path().display().to_string()).expect("opens");
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = Repository::open(&dir.path().display().to_string()).expect("opens");
         let found = check(&repository, "1").await.expect("tried");
         assert!(found.can_be_written(), "{found:?}");
         assert!(
-            found.tried.iter().all(|it| it.problem.is_none()),
+            found.tried.iter().all(|step| step.problem.is_none()),
             "{found:?}"
         );
         assert_eq!(

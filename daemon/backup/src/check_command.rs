@@ -1,4 +1,4 @@
-//! `clusterd-backup check`: can this store be a repository, and what may these credentials do there?
+//! `clusterd-backup check`: probes a store and the permissions of its credentials.
 
 use std::process::ExitCode;
 
@@ -8,23 +8,23 @@ use cluster_backup::holds::now_unix_ms;
 
 use crate::{Place, Unlock};
 
-/// Exit code 0 only when a member can archive and back up there.
-pub async fn run(place: &Place) -> Result<ExitCode> {
-    let repository = place.open_unchecked(&Unlock { identity: None })?;
-    let word = format!("{}-{}", now_unix_ms(), std::process::id());
-    let found = check::check(&repository, &word).await?;
-    for tried in &found.tried {
-        match &tried.problem {
-            None => println!("{:32} yes", tried.what),
-            Some(why) => println!("{:32} NO: {why}", tried.what),
+/// Exits with 0 only if a member can archive WAL and take backups in this store.
+pub async fn run(args: &Place) -> Result<ExitCode> {
+    let repository = args.open_unchecked(&Unlock { identity: None })?;
+    let run_id = format!("{}-{}", now_unix_ms(), std::process::id());
+    let report = check::check(&repository, &run_id).await?;
+    for step in &report.tried {
+        match &step.problem {
+            None => println!("{:32} yes", step.what),
+            Some(reason) => println!("{:32} NO: {reason}", step.what),
         }
     }
-    let can_be_written = found.can_be_written();
+    let can_be_written = report.can_be_written();
     println!(
         "{}",
         match can_be_written {
-            true => "With these credentials members can archive and take backups here.",
-            false => "With these credentials members can NOT archive and take backups here.",
+            true => "With these credentials, members can archive WAL and take backups here.",
+            false => "With these credentials, members can NOT archive WAL and take backups here.",
         }
     );
     Ok(match can_be_written {

@@ -1,7 +1,7 @@
-//! Words of `archive_command` and `restore_command`: a shell reads them, after PostgreSQL has replaced
-//! what follows a percent sign.
+//! Quotes arguments of `archive_command` and `restore_command`, which pass through PostgreSQL's `%`
+//! expansion and then a shell.
 
-/// One word that comes out as it went in.
+/// Quotes `text` so that the command receives it unchanged, as one argument.
 pub fn word(text: &str) -> String {
     let text = text.replace('%', "%%").replace('\'', "'\\''");
     format!("'{text}'")

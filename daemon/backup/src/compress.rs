@@ -1,37 +1,38 @@
-//! Compression with zstd, in frames of some megabytes, each compressed in one go.
+//! zstd compression in frames of a few megabytes, each compressed in one call.
 //!
-//! What is handed to zstd bit by bit is compressed by a slower way, as it may lie in two places: a third more time, for
-//! the same result. Any reader of zstd takes frames that follow each other as one content.
+//! Streaming input makes zstd use a slower algorithm, because its window may not be contiguous: a
+//! third more time for the same result. Every zstd decoder reads concatenated frames as one stream.
 //!
-//! Some content is hardly smaller for all that time: random text, keys, what is compressed already. Now and then a frame of a
-//! large file is compressed both ways, and the next ones as it paid.
+//! Random text, keys and already compressed data gain little from the default level. For large
+//! files, a frame is periodically compressed at two levels, and the following frames use the one
+//! that pays off.
 
 use std::io::{self, Read, Write};
 
 use zstd::bulk::Compressor;
 
-/// Level of zstd: fast enough to keep up with a disk on one core.
+/// The default zstd level: fast enough to keep up with a disk on one core.
 pub(crate) const LEVEL: i32 = 3;
 
-/// The level of what the usual one makes hardly smaller: three to five times as fast.
+/// The level for data that compresses poorly. It is three to five times as fast.
 const FAST: i32 = 1;
 
-/// So much smaller it must be for its time. Unit: per cent.
+/// The default level must save this many percent over the fast one.
 const WORTH: usize = 3;
 
-/// Every so many frames both are tried.
+/// Both levels are compared once in this many frames.
 const TRIED_EVERY: u32 = 16;
 
-/// Judgement: what is lost between two frames is less than a thousandth, and the memory is little.
+/// At this size, frame boundaries cost less than 0.1% of compression, and memory use is low.
 const FRAME: usize = 4 << 20;
 
-/// Compresses what is written through it.
+/// A writer that compresses its input.
 pub(crate) struct Frames<W> {
     to: W,
     compressor: Compressor<'static>,
     frame: Vec<u8>,
     compressed: Vec<u8>,
-    /// Whether the level may change, and how many frames there were.
+    /// Whether the level adapts to the content.
     may_choose: bool,
     frames: u32,
 }
@@ -48,7 +49,8 @@ impl<W: Write> Frames<W> {
         })
     }
 
-    /// For something large, of which every part is like the one before.
+    /// Adapts the level to the content. Meant for large inputs whose neighboring frames are
+    /// similar.
     pub fn choosing(to: W) -> io::Result<Frames<W>> {
         let frames = Frames::begin(to)?;
         Ok(Frames {
@@ -57,9 +59,9 @@ impl<W: Write> Frames<W> {
         })
     }
 
-    /// Ends; without it the rest is missing.
+    /// Writes the last frame. The output is incomplete without this call.
     pub fn finish(mut self) -> io::Result<W> {
-        // Nothing at all is one empty frame.
+        // Empty input becomes one empty frame.
         if !self.frame.is_empty() || self.frames == 0 {
             self.end_frame()?;
         }
@@ -67,9 +69,9 @@ impl<W: Write> Frames<W> {
     }
 
     fn end_frame(&mut self) -> io::Result<()> {
-        let is_tried = self.may_choose && self.frames.is_multiple_of(TRIED_EVERY);
+        let is_sample = self.may_choose && self.frames.is_multiple_of(TRIED_EVERY);
         self.frames += 1;
-        match is_tried && self.frame.len() == FRAME {
+        match is_sample && self.frame.len() == FRAME {
             true => self.choose()?,
             false => self.compress()?,
         }
@@ -77,7 +79,7 @@ impl<W: Write> Frames<W> {
         self.to.write_all(&self.compressed)
     }
 
-    /// Both ways; the better one stays.
+    /// Compresses at both levels and keeps the level that pays off.
     fn choose(&mut self) -> io::Result<()> {
         self.compressor.set_compression_level(FAST)?;
         self.compress()?;
@@ -93,8 +95,8 @@ impl<W: Write> Frames<W> {
 
     fn compress(&mut self) -> io::Result<()> {
         self.compressed.clear();
-        let most = zstd::zstd_safe::compress_bound(self.frame.len());
-        self.compressed.reserve(most);
+        let bound = zstd::zstd_safe::compress_bound(self.frame.len());
+        self.compressed.reserve(bound);
         let compressed = self
             .compressor
             .compress_to_buffer(&self.frame, &mut self.compressed);
@@ -112,20 +114,20 @@ impl<W: Write> Write for Frames<W> {
         Ok(taken)
     }
 
-    /// A frame is not cut short for it.
+    /// Does not end the current frame.
     fn flush(&mut self) -> io::Result<()> {
         self.to.flush()
     }
 }
 
-/// All of it at once.
+/// Compresses a buffer.
 pub(crate) fn compress(content: &[u8]) -> io::Result<Vec<u8>> {
     let mut frames = Frames::begin(Vec::new())?;
     frames.write_all(content)?;
     frames.finish()
 }
 
-/// What was compressed, one frame or many.
+/// Decompresses one or more frames.
 pub(crate) fn decompress<R: Read>(from: R) -> io::Result<impl Read> {
     zstd::Decoder::new(from)
 }
@@ -144,13 +146,13 @@ mod tests {
     }
 
     fn read(compressed: &[u8]) -> Vec<u8> {
-        let mut back = Vec::new();
+        let mut decompressed = Vec::new();
         let mut reader = decompress(compressed).expect("begun");
-        reader.read_to_end(&mut back).expect("read");
-        back
+        reader.read_to_end(&mut decompressed).expect("read");
+        decompressed
     }
 
-    /// Sentences compress better the longer one looks; digits without a pattern do not.
+    /// Text benefits from the higher level; random digits do not.
     #[test]
     fn time_is_spent_where_it_pays() {
         let words = [

@@ -1,8 +1,9 @@
-//! Runs a program that can write below some directories only.
+//! `clusterd-backup confined`: runs a command that can write only below the given directories.
 //!
-//! Recovery replays CREATE TABLESPACE at the path that it had on the old host, over whatever lies there: a copy that is tried
-//! beside the live server would write into its tablespaces. Source: PostgreSQL's manual, "Continuous Archiving and
-//! Point-in-Time Recovery", caveats. The kernel (Landlock, since Linux 5.13) refuses that to the copy.
+//! Recovery replays `CREATE TABLESPACE` with the original path, over whatever is there, so a
+//! restore next to a live server could write into that server's tablespaces (see the caveats in
+//! "Continuous Archiving and Point-in-Time Recovery" in the PostgreSQL manual). Landlock, available
+//! since Linux 5.13, prevents this.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -17,29 +18,30 @@ use landlock::{
     path_beneath_rules,
 };
 
-/// What is there without being anybody's data. Not /dev/shm, where there may be more than shared memory: a restored copy keeps
-/// that in its own files.
+/// Always writable. `/dev/shm` is not, because it may hold other data; a restored server keeps its
+/// dynamic shared memory in its own files.
 const ALWAYS: &str = "/dev/null";
 
 #[derive(Args)]
 pub struct Flags {
-    /// Where it may write; repeatable.
+    /// Allow writes below this directory. Repeatable.
     #[arg(long, required = true)]
     below: Vec<PathBuf>,
-    /// Not at all where the kernel cannot refuse it: a server that is in use has tablespaces here.
+    /// Fail if the kernel cannot enforce the restriction. Use this if a live server has tablespaces
+    /// on this host.
     #[arg(long)]
     strict: bool,
     /// Also refuse outgoing TCP connections (Linux 6.7 or later).
     #[arg(long)]
     offline: bool,
-    /// The program and its arguments.
+    /// Run this command with these arguments.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
 
-/// Becomes the program.
+/// Applies the restrictions and executes the command in place of this process.
 pub fn become_it(flags: &Flags) -> Result<Infallible> {
-    // Truncating came with the third version; an older kernel refuses the rest.
+    // ABI version 3 added truncation. An older kernel still enforces the other rights.
     let writing = AccessFs::from_write(ABI::V3);
     let allowed = flags.below.iter().map(PathBuf::as_path);
     let allowed = allowed.chain([Path::new(ALWAYS)]);
@@ -54,16 +56,17 @@ pub fn become_it(flags: &Flags) -> Result<Infallible> {
     if restricted.ruleset == RulesetStatus::NotEnforced {
         ensure!(
             !flags.strict,
-            "this kernel knows no Landlock: recovery could write into the tablespaces of the server that runs here"
+            "this kernel does not support Landlock: recovery could write into the \
+             tablespaces of the server on this host"
         );
         eprintln!(
-            "clusterd-backup: this kernel knows no Landlock: if a tablespace was created after the backup, recovery writes \
-             where it lay"
+            "clusterd-backup: this kernel does not support Landlock: if a tablespace was \
+             created after the backup, recovery will write to its original location"
         );
     }
-    let (program, arguments) = flags.command.split_first().context("no program")?;
-    let failed = Command::new(program).args(arguments).exec();
-    Err(failed).with_context(|| format!("run {}", Path::new(program).display()))
+    let (program, arguments) = flags.command.split_first().context("no command was given")?;
+    let error = Command::new(program).args(arguments).exec();
+    Err(error).with_context(|| format!("could not run {}", Path::new(program).display()))
 }
 
 /// The restrictions of a program that is started through this subcommand.
@@ -75,14 +78,14 @@ pub struct Confinement {
 }
 
 impl Confinement {
-    /// `program`, for which the caller adds the arguments.
+    /// A confined command for `program`. The caller adds the arguments.
     pub fn command(&self, program: &Path) -> Result<Command> {
-        let mut command = Command::new(std::env::current_exe().context("find this program")?);
+        let mut command = Command::new(std::env::current_exe().context("could not find the clusterd-backup binary")?);
         command.arg("confined");
         command.args(self.is_strict.then_some("--strict"));
         command.args(self.is_offline.then_some("--offline"));
-        for folder in &self.below {
-            command.arg("--below").arg(folder);
+        for dir in &self.below {
+            command.arg("--below").arg(dir);
         }
         command.arg("--").arg(program);
         Ok(command)

@@ -1,8 +1,8 @@
-//! Another repository as a copy of the first, for example one far away.
+//! Mirrors a repository into another one, for example off-site.
 //!
-//! Objects are taken as they are, compressed and encrypted, under their names, which never stand for another content. What
-//! others need is copied before them: whatever interrupts it, what is there can be restored. Nothing is ever deleted; the
-//! copy is pruned like any repository.
+//! Objects are copied unchanged, compressed and encrypted, under the same names; a name never
+//! refers to different content. Dependencies are copied first, so the mirror can be restored from
+//! even if copying is interrupted. Nothing is deleted: prune the mirror like any other repository.
 
 use std::collections::BTreeSet;
 
@@ -13,53 +13,53 @@ use tokio_util::io::SyncIoBridge;
 use crate::names::MANIFEST;
 use crate::{Error, Repository, stream, streams, upload};
 
-/// So many objects are under way at once. Judgement: enough to fill a line over which each takes a tenth of a second.
+/// Enough concurrent copies to fill a link on which each takes 100 ms.
 const AT_ONCE: usize = 8;
 
-/// What was done.
+/// The totals of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
-    /// How many were missing there.
+    /// The number of objects copied.
     pub objects: u64,
-    /// As they are stored.
+    /// Their size as stored, in bytes.
     pub bytes: u64,
 }
 
-/// What an object is to others; in this order they are copied.
+/// The kinds of object, in the order they are copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// Without it nothing can be read.
+    /// Needed to decrypt everything else.
     Key,
     Wal,
     OfBackup,
-    /// With it a backup exists.
+    /// Makes a backup visible.
     Manifest,
-    /// Pins, and what verifications have found.
+    /// Pins and verification reports.
     Note,
 }
 
-/// Copies everything of a database that is missing there.
+/// Copies the objects of a database that `to` lacks.
 ///
 /// # Errors
-/// Either store. What was copied until then stays.
+/// Fails if either store fails. Objects that were already copied remain.
 pub async fn copy(from: &Repository, to: &Repository, database: u64) -> Result<Copied, Error> {
     let folder = database.to_string();
-    let there: BTreeSet<String> = to.list(&folder).await?.into_iter().collect();
-    let here = from.list(&folder).await?;
-    let mut missing: Vec<(Rank, &String)> = here
+    let existing: BTreeSet<String> = to.list(&folder).await?.into_iter().collect();
+    let source_names = from.list(&folder).await?;
+    let mut missing: Vec<(Rank, &String)> = source_names
         .iter()
-        .filter(|name| !there.contains(*name) && !is_archived(name, &here, database))
+        .filter(|name| !existing.contains(*name) && !is_archived(name, &source_names, database))
         .filter_map(|name| Some((rank(name)?, name)))
         .collect();
     missing.sort();
     let mut copied = Copied::default();
-    // Backups that are being pruned here: something of them was gone already.
-    let mut gone: BTreeSet<String> = BTreeSet::new();
+    // Backups that have lost an object since the listing, because they are being pruned.
+    let mut pruned: BTreeSet<String> = BTreeSet::new();
     for group in missing.chunk_by(|one, other| one.0 == other.0) {
         let wanted = group
             .iter()
             .map(|(_, name)| *name)
-            .filter(|name| backup_of(name).is_none_or(|backup| !gone.contains(backup)));
+            .filter(|name| backup_of(name).is_none_or(|backup| !pruned.contains(backup)));
         let work = wanted.map(|name| async move { Ok((name, one(from, to, name).await?)) });
         let work = futures_util::stream::iter(work).buffer_unordered(AT_ONCE);
         let done: Vec<(&String, Option<u64>)> = work.try_collect().await?;
@@ -69,14 +69,14 @@ pub async fn copy(from: &Repository, to: &Repository, database: u64) -> Result<C
                     copied.objects += 1;
                     copied.bytes += bytes;
                 }
-                None => gone.extend(backup_of(name).map(str::to_owned)),
+                None => pruned.extend(backup_of(name).map(str::to_owned)),
             }
         }
     }
     Ok(copied)
 }
 
-/// One object; its bytes, none when it is not there any more.
+/// Copies one object and returns its size, or `None` if it no longer exists.
 async fn one(from: &Repository, to: &Repository, name: &str) -> Result<Option<u64>, Error> {
     let Some(size) = from.size(name).await? else {
         return Ok(None);
@@ -88,8 +88,8 @@ async fn one(from: &Repository, to: &Repository, name: &str) -> Result<Option<u6
         let failed = streams::broken("copy", &object);
         let bytes = std::io::copy(&mut reader, &mut parts).map_err(&failed)?;
         if bytes != size {
-            let why = format!("{object} ended after {bytes} of {size} bytes");
-            return Err(Error::Refused(why));
+            let reason = format!("{object} ended after {bytes} of {size} bytes");
+            return Err(Error::Refused(reason));
         }
         parts.finish().map_err(&failed)?;
         Ok(bytes)
@@ -97,7 +97,7 @@ async fn one(from: &Repository, to: &Repository, name: &str) -> Result<Option<u6
     stored.await.map(|(_, bytes)| Some(bytes))
 }
 
-/// None of what is only for here and now: leases of running restores, notes of prunings.
+/// `None` for objects that are not mirrored: leases and prune records.
 fn rank(name: &str) -> Option<Rank> {
     match name.split('/').nth(1)? {
         "keys" => Some(Rank::Key),
@@ -114,14 +114,14 @@ fn backup_of(name: &str) -> Option<&str> {
     (parts.next()? == "backup").then(|| parts.next())?
 }
 
-/// A piece of a segment that is there as a whole, and so about to be deleted.
+/// Whether `name` is a partial WAL chunk of a fully archived segment, and so about to be deleted.
 fn is_archived(name: &str, all: &[String], database: u64) -> bool {
     let is_piece = name.split('/').nth(1) == Some("stream");
     let segment = is_piece.then(|| stream::segment_of(name)).flatten();
     segment.is_some_and(|segment| {
         let folder = format!("{}/", segment.folder(database));
-        let at = all.partition_point(|it| *it < folder);
-        all.get(at).is_some_and(|it| it.starts_with(&folder))
+        let at = all.partition_point(|name| *name < folder);
+        all.get(at).is_some_and(|name| name.starts_with(&folder))
     })
 }
 
@@ -131,8 +131,8 @@ mod tests {
 
     use super::*;
 
-    fn repository(place: &tempfile::TempDir) -> Repository {
-        Repository::open(&place.path().display().to_string()).expect("opens")
+    fn repository(dir: &tempfile::TempDir) -> Repository {
+        Repository::open(&dir.path().display().to_string()).expect("opens")
     }
 
     async fn put(repository: &Repository, name: &str, bytes: usize) {
@@ -143,11 +143,11 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_missing_is_copied_as_it_is_and_nothing_twice() {
-        let (near, far) = (
+        let (source_dir, mirror_dir) = (
             tempfile::tempdir().expect("near"),
             tempfile::tempdir().expect("far"),
         );
-        let (from, to) = (repository(&near), repository(&far));
+        let (from, to) = (repository(&source_dir), repository(&mirror_dir));
         let large = 20 << 20;
         let wanted = [
             ("7/backup/x/base.tar.zst", large),
@@ -164,7 +164,7 @@ mod tests {
             ),
         ];
         let left = [
-            // Its segment is there as a whole.
+            // Its segment is fully archived.
             (
                 "7/stream/00000001/000000010000000000000003/00000001-0-8-ab.zst",
                 10,
@@ -180,11 +180,11 @@ mod tests {
         let names: Vec<&str> = wanted.iter().map(|(name, _)| *name).collect();
         assert_eq!(to.list("").await.expect("listed"), names);
         for name in names {
-            let (here, there) = (from.get(name).await, to.get(name).await);
-            assert!(here.expect("read") == there.expect("read"), "{name}");
+            let (source_names, existing) = (from.get(name).await, to.get(name).await);
+            assert!(source_names.expect("read") == existing.expect("read"), "{name}");
         }
         assert_eq!(copy(&from, &to, 7).await.expect("again"), Copied::default());
-        // One that is gone here stays there.
+        // Deletions are not mirrored.
         from.delete("7/pin/x.json").await.expect("deleted");
         copy(&from, &to, 7).await.expect("again");
         assert!(to.get("7/pin/x.json").await.expect("read").is_some());
@@ -202,7 +202,7 @@ mod tests {
         names.sort_by_key(|name| rank(name));
         let first: Vec<&str> = names
             .iter()
-            .map(|it| it.split('/').nth(1).unwrap_or(""))
+            .map(|name| name.split('/').nth(1).unwrap_or(""))
             .collect();
         assert_eq!(first, ["keys", "wal", "backup", "backup", "pin"]);
         assert!(names[3].ends_with(MANIFEST));

@@ -1,4 +1,4 @@
-//! `clusterd-backup copy`.
+//! `clusterd-backup copy`: mirrors a repository into another one.
 
 use std::path::PathBuf;
 
@@ -12,32 +12,34 @@ use crate::Place;
 pub struct Flags {
     #[command(flatten)]
     repository: Place,
-    /// The other repository: an absolute path of a directory, or the URL of an object store.
+    /// Copy to this repository: the absolute path of a directory, or the URL of an object store.
     #[arg(long)]
     to: String,
-    /// File of the other store's options and credentials; they may list and put.
+    /// Read the destination's options and credentials from this file. They must allow listing and
+    /// writing.
     #[arg(long, value_name = "FILE")]
     to_credentials: Option<PathBuf>,
-    /// Only backups and WAL of this database (its system identifier); needed when there are several.
+    /// Copy the database with this system identifier. Required if the repository has several.
     #[arg(long)]
     database: Option<u64>,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Copies what is missing there, and prints how much that was.
+/// Copies the missing objects and prints the totals.
 pub async fn run(flags: &Flags) -> Result<()> {
     let options = |credentials: &Option<PathBuf>| Options {
         credentials: credentials.clone(),
         ..Options::default()
     };
-    let near = &flags.repository;
-    let from = Repository::open_with(&near.repository, options(&near.credentials))?;
+    let source = &flags.repository;
+    let from = Repository::open_with(&source.repository, options(&source.credentials))?;
     let to = Repository::open_with(&flags.to, options(&flags.to_credentials))?;
     anyhow::ensure!(
         from.stanza().is_none() && to.stanza().is_none(),
-        "pgBackRest keeps its copies itself (repo2-…)"
+        "cannot copy a pgBackRest repository; configure a second repository in pgBackRest \
+         (repo2-…)"
     );
     cluster_backup::identity::require_present(&from).await?;
     let database = crate::database_of(&from, flags.database).await?;
@@ -45,7 +47,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
     match flags.json {
         true => println!("{}", serde_json::to_string(&copied)?),
         false => println!(
-            "{} objects were missing in {} and are there now: {} MB.",
+            "Copied {} objects to {} ({} MB).",
             copied.objects,
             flags.to,
             copied.bytes.div_ceil(1_000_000)

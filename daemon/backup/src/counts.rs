@@ -1,4 +1,5 @@
-//! What every table holds at one position of the WAL: of a running standby, and of a copy that was restored to just there.
+//! Computes row counts and hashes of all tables at one LSN, on a running standby and on a copy
+//! restored to that LSN.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,22 +8,22 @@ use anyhow::{Context, Result, bail, ensure};
 use cluster_core::model::Lsn;
 use tokio_postgres::{CancelToken, Client, Config, NoTls};
 
-/// Replay stops at the next record; one that is large takes a moment.
+/// Replay pauses at the next record, which can take a while after a large one.
 const LOOK: Duration = Duration::from_millis(20);
-/// So often it is looked whether it has: some ten seconds.
+/// The wait for the pause lasts about ten seconds.
 const LOOKS: u32 = 500;
-/// Longer than all looks. Unit: seconds.
+/// The sleep, in seconds, outlasts that wait.
 const PAUSE: &str = "DO $$ BEGIN PERFORM pg_wal_replay_pause(); PERFORM pg_sleep(15); \
     PERFORM pg_wal_replay_resume(); END $$";
-/// So many differences are told one by one.
+/// The number of differences that are listed individually.
 const TOLD: usize = 20;
 
-/// What decides how a value is written.
+/// Fixes the text representation of values.
 const SETTINGS: &str = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; \
     SET extra_float_digits = 3; SET bytea_output = 'hex'; SET lc_monetary = 'C'; SET search_path = ''; \
     SET statement_timeout = 0";
 
-/// Tables and materialized views whose content is in WAL.
+/// The tables and materialized views that are WAL-logged.
 const TABLES: &str = "SELECT format('%I.%I', n.nspname, c.relname) \
     FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'm') AND c.relpersistence = 'p' AND c.relispopulated \
@@ -31,38 +32,38 @@ const TABLES: &str = "SELECT format('%I.%I', n.nspname, c.relname) \
 const DATABASES: &str = "SELECT datname::text FROM pg_catalog.pg_database \
     WHERE datallowconn AND NOT datistemplate ORDER BY 1";
 
-/// Of one table.
+/// The digest of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
-    /// How many.
     rows: i64,
-    /// The sum of a hash of each row, whatever their order.
+    /// The sum of the row hashes, which does not depend on row order.
     hash: String,
 }
 
-/// Everything, at one moment.
+/// The digests of all tables at one LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counted {
-    /// Everything before it is in, nothing from it on.
+    /// The digests include every record before this LSN, and none from it on.
     pub at: Lsn,
-    /// By database and name.
+    /// By database and table name.
     tables: BTreeMap<String, Table>,
 }
 
-/// Replay is held for the moment in which the snapshots are taken, and goes on while they are read.
+/// Digests a standby. Replay is paused only while the snapshots are taken, not while the tables are
+/// read.
 pub async fn of_standby(conninfo: &str) -> Result<Counted> {
     let config: Config = conninfo.parse().context("--against")?;
     let first = connect(&config, None).await?;
-    let recovers: bool = one(&first, "SELECT pg_is_in_recovery()").await?;
+    let is_standby: bool = one(&first, "SELECT pg_is_in_recovery()").await?;
     ensure!(
-        recovers,
-        "--against is a primary: only a standby can be held at a position"
+        is_standby,
+        "--against must name a standby, because a primary cannot be paused at an LSN"
     );
     let version: i32 = one(&first, "SELECT current_setting('server_version_num')::int").await?;
     let sessions = sessions(&config, &first).await?;
     let is_paused = "SELECT pg_is_wal_replay_paused()";
     let was_paused: bool = one(&first, is_paused).await?;
-    // From 14 on being asked to pause and to have paused are two things.
+    // Since PostgreSQL 14, a requested pause differs from an effective one.
     let has_paused = match version >= 140_000 {
         true => "SELECT pg_get_wal_replay_pause_state() = 'paused'",
         false => is_paused,
@@ -79,19 +80,20 @@ pub async fn of_standby(conninfo: &str) -> Result<Counted> {
     count(held?, &sessions).await
 }
 
-/// Pauses replay in a statement that also ends the pause: the server goes on by itself when this process dies.
+/// Pauses replay in a statement that also resumes it, so the server continues even if this process
+/// dies.
 async fn pause(config: &Config, version: i32) -> Result<CancelToken> {
     let session = connect(config, None).await?;
     if version >= 140_000 {
-        let stay = "SET client_connection_check_interval = 0";
-        session.batch_execute(stay).await?;
+        let disable_check = "SET client_connection_check_interval = 0";
+        session.batch_execute(disable_check).await?;
     }
     let cancel = session.cancel_token();
     tokio::spawn(async move { drop(session.batch_execute(PAUSE).await) });
     Ok(cancel)
 }
 
-/// The same of a server on which nothing changes.
+/// Digests a server on which nothing changes.
 pub async fn of_copy(config: &Config, at: Lsn) -> Result<Counted> {
     count(at, &sessions(config, &connect(config, None).await?).await?).await
 }
@@ -142,7 +144,7 @@ async fn replayed(client: &Client) -> Result<Lsn> {
     text.parse().map_err(anyhow::Error::msg)
 }
 
-/// Every session gets a snapshot of the same position.
+/// Gives every session a snapshot at the same LSN.
 async fn hold(first: &Client, sessions: &[(String, Client)], has_paused: &str) -> Result<Lsn> {
     const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1";
     for _ in 0..LOOKS {
@@ -161,7 +163,7 @@ async fn hold(first: &Client, sessions: &[(String, Client)], has_paused: &str) -
             session.batch_execute("ROLLBACK").await?;
         }
     }
-    bail!("replay did not pause")
+    bail!("WAL replay did not pause on the standby")
 }
 
 async fn count(at: Lsn, sessions: &[(String, Client)]) -> Result<Counted> {
@@ -173,7 +175,7 @@ async fn count(at: Lsn, sessions: &[(String, Client)]) -> Result<Counted> {
                 "SELECT count(*), coalesce(sum(hashtextextended(t::text, 0)::numeric), 0)::text FROM ONLY {name} t"
             );
             let counted = session.query_one(&sql, &[]).await;
-            let counted = counted.with_context(|| format!("count {name} of {database}"))?;
+            let counted = counted.with_context(|| format!("could not count table {name} in database {database}"))?;
             let (rows, hash) = (counted.get(0), counted.get(1));
             tables.insert(format!("{database}: {name}"), Table { rows, hash });
         }
@@ -182,25 +184,25 @@ async fn count(at: Lsn, sessions: &[(String, Client)]) -> Result<Counted> {
 }
 
 impl Counted {
-    /// How many tables, and how many rows in all.
+    /// Summarizes the number of tables and rows.
     pub fn text(&self) -> String {
         let rows: i64 = self.tables.values().map(|table| table.rows).sum();
         format!("{} tables with {rows} rows", self.tables.len())
     }
 
-    /// What the copy has otherwise, each as a sentence.
+    /// Describes each way in which `copy` differs.
     pub fn differences(&self, copy: &Counted) -> Vec<String> {
         let mut found: Vec<String> = Vec::new();
-        for (name, wanted) in &self.tables {
+        for (name, expected) in &self.tables {
             match copy.tables.get(name) {
                 None => found.push(format!("{name} is missing")),
-                Some(table) if table.rows != wanted.rows => found.push(format!(
+                Some(table) if table.rows != expected.rows => found.push(format!(
                     "{name} has {} rows, not {}",
-                    table.rows, wanted.rows
+                    table.rows, expected.rows
                 )),
-                Some(table) if table.hash != wanted.hash => {
+                Some(table) if table.hash != expected.hash => {
                     found.push(format!(
-                        "{name} has other content in its {} rows",
+                        "{name} has different content in its {} rows",
                         table.rows
                     ));
                 }
@@ -211,11 +213,11 @@ impl Counted {
             .tables
             .keys()
             .filter(|name| !self.tables.contains_key(*name));
-        found.extend(more.map(|name| format!("{name} was not there")));
-        let untold = found.len().saturating_sub(TOLD);
+        found.extend(more.map(|name| format!("{name} does not exist on the standby")));
+        let omitted = found.len().saturating_sub(TOLD);
         found.truncate(TOLD);
-        if untold > 0 {
-            found.push(format!("and {untold} more"));
+        if omitted > 0 {
+            found.push(format!("and {omitted} more"));
         }
         found
     }
@@ -238,16 +240,16 @@ mod tests {
 
     #[test]
     fn every_kind_of_difference_is_told_and_none_where_there_is_none() {
-        let here = counted(&[("a", 1, "x"), ("b", 2, "y"), ("c", 3, "z"), ("d", 4, "z")]);
-        assert_eq!(here.differences(&here.clone()), Vec::<String>::new());
+        let standby = counted(&[("a", 1, "x"), ("b", 2, "y"), ("c", 3, "z"), ("d", 4, "z")]);
+        assert_eq!(standby.differences(&standby.clone()), Vec::<String>::new());
         let copy = counted(&[("a", 2, "x"), ("b", 2, "Y"), ("d", 4, "z"), ("e", 0, "0")]);
         assert_eq!(
-            here.differences(&copy),
+            standby.differences(&copy),
             [
                 "a has 2 rows, not 1",
-                "b has other content in its 2 rows",
+                "b has different content in its 2 rows",
                 "c is missing",
-                "e was not there"
+                "e does not exist on the standby"
             ]
         );
     }

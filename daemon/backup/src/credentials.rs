@@ -1,5 +1,6 @@
-//! Options and credentials of an object store: a flat table of the library's own option names, in a file of
-//! its own, so that neither the config nor a command line holds a secret.
+//! Reads an object store's options and credentials: a flat TOML table of `object_store` option
+//! names. It is a separate file so that neither the configuration nor a command line holds a
+//! secret.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use std::str::FromStr;
 
 use crate::{Error, secret_file};
 
-/// What such a file says. `Debug` shows the names only.
+/// The content of a credentials file. `Debug` shows only the option names.
 #[derive(Default)]
 pub(crate) struct Credentials {
     path: PathBuf,
@@ -22,25 +23,26 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads the file.
+    /// Reads a credentials file.
     ///
     /// # Errors
-    /// All that is wrong with it, nothing of its content.
+    /// Reports every problem in the file, without quoting its values.
     pub fn read(path: &Path) -> Result<Credentials, Error> {
-        let bad = |problems| Error::BadCredentials {
+        let invalid = |problems| Error::BadCredentials {
             path: path.to_owned(),
             problems,
         };
-        let text = secret_file::read(path).map_err(|why| bad(vec![why]))?;
-        // Only where it is wrong: the parser's own words show the line, which may hold the secret.
+        let text = secret_file::read(path).map_err(|reason| invalid(vec![reason]))?;
+        // Report only the line number: the parser's message quotes the line, which may hold a
+        // secret.
         let table: toml::Table = toml::from_str(&text).map_err(|error: toml::de::Error| {
             let before = error.span().map_or(0, |span| span.start.min(text.len()));
             let line = text.as_bytes()[..before]
                 .iter()
                 .filter(|byte| **byte == b'\n')
                 .count();
-            bad(vec![format!(
-                "line {} is not TOML (a line is `option = \"value\"`)",
+            invalid(vec![format!(
+                "line {} is not valid TOML (expected `option = \"value\"`)",
                 line + 1
             )])
         })?;
@@ -55,7 +57,7 @@ impl Credentials {
                 | toml::Value::Datetime(_)
                 | toml::Value::Array(_)
                 | toml::Value::Table(_) => {
-                    problems.push(format!("{name}: not a text, a number or true and false"));
+                    problems.push(format!("{name}: expected a string, an integer or a boolean"));
                 }
             }
         }
@@ -64,21 +66,21 @@ impl Credentials {
                 path: path.to_owned(),
                 options,
             }),
-            false => Err(bad(problems)),
+            false => Err(invalid(problems)),
         }
     }
 
-    /// The options by the library's own keys of one kind of store.
+    /// Parses the option names into the configuration keys of one kind of store.
     ///
     /// # Errors
-    /// Every name that this kind of store does not know.
+    /// Reports every name that this kind of store does not support.
     pub fn options<K: FromStr>(&self, kind: &str) -> Result<Vec<(K, &str)>, Error> {
         let mut known = Vec::new();
         let mut problems = Vec::new();
         for (name, value) in &self.options {
             match name.to_ascii_lowercase().parse() {
                 Ok(key) => known.push((key, value.as_str())),
-                Err(_) => problems.push(format!("{name}: no option of {kind}")),
+                Err(_) => problems.push(format!("{name}: unknown option for {kind}")),
             }
         }
         match problems.is_empty() {
@@ -87,7 +89,7 @@ impl Credentials {
         }
     }
 
-    /// What the library says about the values.
+    /// Builds an error for problems with this file.
     pub fn bad(&self, problems: Vec<String>) -> Error {
         Error::BadCredentials {
             path: self.path.clone(),

@@ -1,107 +1,107 @@
-//! How the repository fails.
+//! The error type of this crate.
 
 use std::path::PathBuf;
 
-/// Every failure names what was tried and where.
+/// An error from a repository, backup or restore operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Not a place that can be a repository.
-    #[error("`{place}` cannot be a repository: {why}")]
+    /// The repository location is invalid.
+    #[error("invalid repository `{location}`: {reason}")]
     BadPlace {
-        /// As it was given.
-        place: String,
-        /// What is wrong with it, and what would do.
-        why: String,
+        /// The path or URL as it was given.
+        location: String,
+        /// The cause, and what was expected.
+        reason: String,
     },
-    /// The file of an object store's options and credentials.
+    /// The credentials file of an object store is invalid.
     #[error("{}: {}", path.display(), problems.join("; "))]
     BadCredentials {
-        /// Which file.
+        /// The credentials file.
         path: PathBuf,
-        /// All that is wrong with it.
+        /// Every problem found in the file.
         problems: Vec<String>,
     },
-    /// A store that cannot be told to leave what is there.
+    /// The store does not support conditional writes.
     #[error(
-        "`{0}` can only be read: there is no way to store there without overwriting (a directory, s3://, \
-         gs:// or az:// can be written to)"
+        "repository `{0}` is read-only, because it does not support conditional writes (use \
+         a directory, s3://, gs:// or az://)"
     )]
     ReadOnly(String),
-    /// Another program keeps the repository.
-    #[error("only pgBackRest writes into `{0}`")]
+    /// The repository is managed by pgBackRest.
+    #[error("only pgBackRest can write to repository `{0}`")]
     OfPgBackRest(String),
-    /// A file of private keys.
-    #[error("the identity {}: {why}", path.display())]
+    /// A private key file is invalid.
+    #[error("invalid identity file {}: {reason}", path.display())]
     BadIdentity {
-        /// Which file.
+        /// The identity file.
         path: PathBuf,
-        /// What is wrong.
-        why: String,
+        /// The cause.
+        reason: String,
     },
-    /// The private half of a data key, as it is stored.
-    #[error("the key `{name}` cannot be used: {why}")]
+    /// A stored data key is invalid.
+    #[error("invalid data key `{name}`: {reason}")]
     BadKey {
-        /// Which object.
+        /// The object name.
         name: String,
-        /// What is wrong.
-        why: String,
+        /// The cause.
+        reason: String,
     },
-    /// None of the private keys at hand opens it.
+    /// None of the given private keys decrypts a data key.
     #[error(
-        "the data key {data} of database {database} cannot be opened: {}, and {}",
+        "could not decrypt data key {data} of database {database}: {}, and {}",
         match readers.is_empty() {
-            true => "who could open it is not known".to_owned(),
-            false => format!("the private key of {} would do", readers.join(" or ")),
+            true => "its recipients are unknown".to_owned(),
+            false => format!("it requires the private key of {}", readers.join(" or ")),
         },
         match given.is_empty() {
-            true => "none was given (--identity FILE)".to_owned(),
-            false => format!("what was given is that of {}", given.join(", ")),
+            true => "no private key was given (--identity FILE)".to_owned(),
+            false => format!("the given private key belongs to {}", given.join(", ")),
         }
     )]
     Locked {
-        /// Of which database.
+        /// System identifier of the database.
         database: u64,
-        /// Its public half.
+        /// The public key of the data key.
         data: String,
-        /// Public keys that it is stored for.
+        /// The recipients that the data key is encrypted for.
         readers: Vec<String>,
-        /// Public keys of what was given.
+        /// The public keys of the given identities.
         given: Vec<String>,
     },
-    /// The object store refused or did not answer.
+    /// An object store request failed or timed out.
     #[error("could not {verb} `{name}` in the repository")]
     Store {
-        /// What was tried.
+        /// The operation.
         verb: &'static str,
-        /// Which object.
+        /// The object name.
         name: String,
-        /// How it failed.
+        /// The cause.
         #[source]
         source: object_store::Error,
     },
-    /// The object store said that it has it.
-    #[error("the store said that `{name}` is stored, and {found}")]
+    /// The object store acknowledged a write, but the object is missing or incomplete.
+    #[error("the object store acknowledged the write of `{name}`, but {found}")]
     NotStored {
-        /// Which object.
+        /// The object name.
         name: String,
-        /// What there is instead.
+        /// What was found instead.
         found: String,
     },
-    /// A local file.
+    /// An operation on a local file failed.
     #[error("could not {verb} {}", path.display())]
     File {
-        /// What was tried.
+        /// The operation.
         verb: &'static str,
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// How it failed.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// PostgreSQL hands over and asks for files of a few forms only.
-    #[error("`{0}` is no name of a WAL segment, a timeline history file or a backup history file")]
+    /// A name is not one that PostgreSQL archives or restores.
+    #[error("`{0}` is not the name of a WAL segment, a timeline history file or a backup history file")]
     BadName(String),
-    /// Two servers have archived different contents under one name: they are never merged.
+    /// Two servers archived different content under one name. The versions are never merged.
     #[error(
         "{name} is in the repository with different contents ({}): two servers have written it",
         objects.join(", ")
@@ -109,17 +109,17 @@ pub enum Error {
     TwoContents {
         /// The WAL file.
         name: String,
-        /// The objects.
+        /// The conflicting objects.
         objects: Vec<String>,
     },
-    /// What came out is not what was put in.
-    #[error("{name} is damaged: its content has the hash {found}, {wanted} was stored")]
+    /// An object does not match its hash.
+    #[error("{name} is damaged: its hash is {found}, expected {wanted}")]
     Damaged {
-        /// Which object.
+        /// The object name.
         name: String,
-        /// By the name or the manifest.
+        /// The hash in the object name or the manifest.
         wanted: String,
-        /// By what was read.
+        /// The hash of the content that was read.
         found: String,
     },
     /// A page of the server that is being backed up is damaged. The wording is PostgreSQL's.
@@ -130,31 +130,31 @@ pub enum Error {
         /// Counted from the start of the file.
         block: u32,
     },
-    /// A manifest nobody of this version wrote.
-    #[error("the manifest `{name}` cannot be read: {why}")]
+    /// A manifest is damaged or has an unknown format.
+    #[error("could not parse manifest `{name}`: {reason}")]
     BadManifest {
-        /// Which.
+        /// The object name.
         name: String,
-        /// What is wrong.
-        why: String,
+        /// The cause.
+        reason: String,
     },
-    /// A pin, a lease, a report: nothing that this version wrote.
-    #[error("`{name}` cannot be read: {why}")]
+    /// A JSON document, such as a pin, lease or report, is damaged or has an unknown format.
+    #[error("could not parse `{name}`: {reason}")]
     BadDocument {
-        /// Which.
+        /// The name of the document.
         name: String,
-        /// What is wrong.
-        why: String,
+        /// The cause.
+        reason: String,
     },
-    /// A file that is no whole snapshot.
-    #[error("{} is damaged: {why}", path.display())]
+    /// A snapshot file is damaged or incomplete.
+    #[error("{} is damaged: {reason}", path.display())]
     BadSnapshot {
-        /// Which.
+        /// The snapshot file.
         path: PathBuf,
-        /// What is wrong, and where.
-        why: String,
+        /// The cause, including the damaged entry if it is known.
+        reason: String,
     },
-    /// A restore that cannot begin; nothing was touched.
+    /// An operation cannot proceed, for the reason in the message.
     #[error("{0}")]
     Refused(String),
     /// The WAL up to a recovery target has not been archived yet.
@@ -162,9 +162,9 @@ pub enum Error {
     NotArchived(String),
     /// WAL is missing before a recovery target, and later WAL exists.
     #[error(
-        "the WAL archive has a gap of {segments} segment(s) starting at {first}; the last reachable time is \
-         {last_reachable}. To give up the commits after the gap, restore to that time, or use \
-         `clusterd-backup restore --stop-at-gap`"
+        "the WAL archive has a gap of {segments} segment(s) starting at {first}; the last \
+         reachable time is {last_reachable}. To discard the commits after the gap, restore \
+         to that time, or use `clusterd-backup restore --stop-at-gap`"
     )]
     Gap {
         /// The first missing segment.
@@ -180,8 +180,8 @@ pub enum Error {
     /// A new repository has no marker until the primary writes it.
     #[error("could not use the repository: the primary has not initialized it yet")]
     NotInitialized,
-    /// A thread was given up.
-    #[error("{0} was given up")]
+    /// A worker thread panicked or was cancelled.
+    #[error("{0} was aborted")]
     GivenUp(&'static str),
 }
 

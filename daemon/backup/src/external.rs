@@ -15,7 +15,7 @@ use cluster_backup::names::WalName;
 use cluster_core::model::TimelineId;
 use cluster_core::model::timeline::parse_history;
 
-/// Where an archived file is fetched to, for comparison.
+/// The temporary copy of an archived file, for comparison.
 const ARCHIVED_COPY: &str = "pg_wal/clusterd-archived";
 
 #[derive(Subcommand)]
@@ -49,7 +49,7 @@ pub fn run(command: External) -> Result<ExitCode> {
             restore_command,
             name,
         } => {
-            crate::push(&socket, &name)?;
+            crate::push_command::run(&socket, &name)?;
             let path = format!("pg_wal/{name}");
             shell(&archive_command, &name, &path)?
                 || restore_command
@@ -100,22 +100,22 @@ fn is_archived(restore_command: &str, name: &str, path: &str) -> Result<bool> {
 
 /// Hides later timelines, and segments that an earlier timeline continued after it was abandoned.
 fn restore(command: &str, timeline: TimelineId, name: &WalName, path: &str) -> Result<bool> {
-    let own = timeline_of(name).context("the name has no timeline")?;
-    if own > timeline || !shell(command, name.as_str(), path)? {
+    let file_timeline = timeline_of(name).context("the WAL file name has no timeline")?;
+    if file_timeline > timeline || !shell(command, name.as_str(), path)? {
         return Ok(false);
     }
-    if own == timeline || !name.is_segment() {
+    if file_timeline == timeline || !name.is_segment() {
         return Ok(true);
     }
-    let size = SegmentSize::new(fs::metadata(path)?.len()).context("the segment is incomplete")?;
+    let size = SegmentSize::new(fs::metadata(path)?.len()).context("the WAL segment is incomplete")?;
     let number = size.segment(name).context("invalid segment name")?.number;
     let file = format!("pg_wal/{}", timeline.history_file());
-    let history = fs::read(&file).with_context(|| format!("read {file}"))?;
+    let history = fs::read(&file).with_context(|| format!("could not read {file}"))?;
     let history =
         parse_history(&String::from_utf8_lossy(&history)).context("invalid timeline history")?;
     Ok(history
         .iter()
-        .any(|line| line.parent == own && size.begin(number + 1) <= line.end))
+        .any(|line| line.parent == file_timeline && size.begin(number + 1) <= line.end))
 }
 
 fn shell(template: &str, name: &str, path: &str) -> Result<bool> {
@@ -133,6 +133,6 @@ fn shell(template: &str, name: &str, path: &str) -> Result<bool> {
     Ok(Command::new("/bin/sh")
         .args(["-c", &command])
         .status()
-        .context("run /bin/sh")?
+        .context("could not run /bin/sh")?
         .success())
 }

@@ -1,4 +1,4 @@
-//! `clusterd-backup fetch`: what recovery asks for, one file after the other, and what it will ask for next.
+//! `clusterd-backup fetch`: PostgreSQL's `restore_command`, with optional prefetching.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,56 +12,58 @@ use cluster_core::model::TimelineId;
 use crate::ahead::Ahead;
 use crate::{Place, Unlock};
 
-/// A standby streams again after this when its archive does not answer.
+/// A standby falls back to streaming if the archive does not respond within this time.
 const STANDBY_LIMIT: Duration = Duration::from_secs(30);
 
-/// A file that is wanted.
+/// Arguments of `fetch`.
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
     archive: Archive,
-    /// Recovery goes along this timeline; what others have after it left them is passed over.
+    /// Follow this timeline, ignoring WAL that its ancestors wrote after the fork.
     #[arg(long)]
     timeline: Option<u32>,
-    /// Fetch the next segments meanwhile, into a folder beside PATH, 128 MiB at most.
+    /// Prefetch up to 128 MiB of the following segments into a directory next to PATH.
     #[arg(long)]
     ahead: bool,
-    /// A standby asks that can stream as well: what cannot be had within half a minute is not there, for whatever reason.
+    /// Fetch for a standby that can also stream: treat any error, or no response within 30 seconds,
+    /// as a missing file.
     #[arg(long, requires = "timeline", conflicts_with = "ahead")]
     standby: bool,
-    /// Recovery goes along whatever timeline has begun on --timeline since, as the archive has them.
+    /// Follow the newest archived timeline that descends from --timeline.
     #[arg(long, requires = "standby")]
     newest: bool,
-    /// The last segment that recovery replays. A later one that cannot be read counts as absent.
+    /// Name the last segment that recovery replays. A later one that cannot be read counts as
+    /// missing.
     #[arg(long, value_name = "SEGMENT")]
     until: Option<String>,
-    /// The file's name.
+    /// Fetch the WAL file with this name (%f).
     name: String,
-    /// Where to.
+    /// Write the file to this path (%p).
     path: PathBuf,
 }
 
-/// Where WAL is fetched from.
+/// The WAL archive to fetch from.
 #[derive(Args)]
 pub struct Archive {
     #[command(flatten)]
     pub repository: Place,
     #[command(flatten)]
     pub unlock: Unlock,
-    /// System identifier of the database.
+    /// Select the database by its system identifier.
     #[arg(long)]
     pub database: u64,
 }
 
-/// False when there is no such file.
+/// Returns false if the archive does not have the file.
 pub async fn fetch(flags: &Flags) -> Result<bool> {
     let name = WalName::parse(&flags.name)?;
-    if let Some(along) = flags.timeline.filter(|_| flags.standby) {
-        return Ok(fetch_for_standby(flags, &name, TimelineId(along)).await);
+    if let Some(timeline) = flags.timeline.filter(|_| flags.standby) {
+        return Ok(fetch_for_standby(flags, &name, TimelineId(timeline)).await);
     }
     let ahead = (flags.ahead && name.is_segment()).then(|| Ahead::beside(&flags.path));
-    let was_ahead = ahead.as_ref().is_some_and(|it| it.take(&name, &flags.path));
-    if !was_ahead {
+    let was_prefetched = ahead.as_ref().is_some_and(|prefetched| prefetched.take(&name, &flags.path));
+    if !was_prefetched {
         // PostgreSQL reads ahead of its target. The first eight digits are the timeline.
         let is_after = |last: &String| {
             last.get(8..)
@@ -80,41 +82,41 @@ pub async fn fetch(flags: &Flags) -> Result<bool> {
         }
     }
     if let Some(ahead) = ahead {
-        // Without it recovery is slower, and as right.
+        // Without prefetching, recovery is slower but still correct.
         if let Err(error) = ahead.go_on(&flags.archive, &name, &flags.path) {
-            eprintln!("clusterd-backup: nothing is fetched ahead: {error:#}");
+            eprintln!("clusterd-backup: could not prefetch WAL: {error:#}");
         }
     }
     Ok(true)
 }
 
-/// An error would end PostgreSQL.
-async fn fetch_for_standby(flags: &Flags, name: &WalName, along: TimelineId) -> bool {
+/// Never fails, because an error would stop the standby.
+async fn fetch_for_standby(flags: &Flags, name: &WalName, timeline: TimelineId) -> bool {
     let fetched = async {
         let archive = &flags.archive;
         let repository = archive.repository.open_unchecked(&archive.unlock)?;
-        let along = match flags.newest {
-            true => stream::newest(&repository, archive.database, along).await?,
-            false => along,
+        let timeline = match flags.newest {
+            true => stream::newest(&repository, archive.database, timeline).await?,
+            false => timeline,
         };
-        let there =
-            stream::fetch_for_standby(&repository, archive.database, name, along, &flags.path);
-        anyhow::Ok(there.await?)
+        let fetching =
+            stream::fetch_for_standby(&repository, archive.database, name, timeline, &flags.path);
+        anyhow::Ok(fetching.await?)
     };
-    let why = match tokio::time::timeout(STANDBY_LIMIT, fetched).await {
-        Ok(Ok(is_there)) => return is_there,
+    let reason = match tokio::time::timeout(STANDBY_LIMIT, fetched).await {
+        Ok(Ok(is_found)) => return is_found,
         Ok(Err(error)) => format!("{error:#}"),
-        Err(_) => format!("nothing within {STANDBY_LIMIT:?}"),
+        Err(_) => format!("timed out after {STANDBY_LIMIT:?}"),
     };
-    eprintln!("clusterd-backup: {} is not fetched: {why}", name.as_str());
+    eprintln!("clusterd-backup: could not fetch {}: {reason}", name.as_str());
     false
 }
 
 async fn fetch_now(flags: &Flags, name: &WalName) -> Result<bool> {
     let archive = &flags.archive;
     let repository = archive.repository.open_unchecked(&archive.unlock)?;
-    let along = flags.timeline.map(TimelineId);
-    let is_found = stream::fetch(&repository, archive.database, name, along, &flags.path).await?;
+    let timeline = flags.timeline.map(TimelineId);
+    let is_found = stream::fetch(&repository, archive.database, name, timeline, &flags.path).await?;
     if !is_found {
         // Recovery would take an absent repository for the end of the archive.
         identity::require_present(&repository).await?;
@@ -122,24 +124,24 @@ async fn fetch_now(flags: &Flags, name: &WalName) -> Result<bool> {
     Ok(is_found)
 }
 
-/// `restore_command` without the file's name and place; PostgreSQL runs it in its data directory.
+/// Builds `restore_command` without `%f` and `%p`. PostgreSQL runs it in the data directory.
 pub fn command_line(
-    place: &Place,
+    repository: &Place,
     unlock: &Unlock,
     database: u64,
-    along: TimelineId,
+    timeline: TimelineId,
 ) -> Result<String> {
-    let program = std::env::current_exe()?;
-    let mut words = vec![
-        command::word(&program.display().to_string()),
+    let binary = std::env::current_exe()?;
+    let mut arguments = vec![
+        command::word(&binary.display().to_string()),
         "fetch".to_owned(),
     ];
-    for argument in crate::passed_on(place, unlock)? {
-        words.push(command::word(&argument));
+    for argument in crate::passed_on(repository, unlock)? {
+        arguments.push(command::word(&argument));
     }
-    words.push(format!(
+    arguments.push(format!(
         "--database {database} --timeline {} --ahead",
-        along.0
+        timeline.0
     ));
-    Ok(words.join(" "))
+    Ok(arguments.join(" "))
 }

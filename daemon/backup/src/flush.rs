@@ -1,5 +1,5 @@
-//! Large files that a restore writes go to the disk while it goes on. PostgreSQL waits at its start until all of it is
-//! there, and a disk that had nothing to do until then takes as long again.
+//! Syncs large files in the background while a restore writes them. PostgreSQL syncs the data
+//! directory at startup, which would otherwise take as long again as the restore.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -8,13 +8,13 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Smaller ones are not worth a turn of the disk each: all of them go together at the end. Unit: bytes.
+/// Smaller files are not worth an individual sync, and are synced together at the end. In bytes.
 pub(crate) const LARGE: u64 = 16 << 20;
 
-/// The file that grows is taken again this often.
+/// How often the file that is being written is synced.
 const AGAIN: Duration = Duration::from_millis(250);
 
-/// Files in the order in which they are written; the last one still grows.
+/// Files in the order they are written. The last one is still growing.
 #[derive(Default)]
 struct Files {
     paths: VecDeque<PathBuf>,
@@ -27,7 +27,7 @@ struct Shared {
     changed: Condvar,
 }
 
-/// Sends files to the disk on a thread of its own, until it is dropped.
+/// Syncs files on a background thread until it is dropped.
 pub(crate) struct Flush {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -36,15 +36,15 @@ pub(crate) struct Flush {
 impl Flush {
     pub fn begin() -> Flush {
         let shared = Arc::new(Shared::default());
-        let of_thread = Arc::clone(&shared);
-        let thread = std::thread::spawn(move || of_thread.run());
+        let worker = Arc::clone(&shared);
+        let thread = std::thread::spawn(move || worker.run());
         Flush {
             shared,
             thread: Some(thread),
         }
     }
 
-    /// From now on this large one is written.
+    /// Registers a large file that is about to be written.
     pub fn begins(&self, path: PathBuf) {
         self.shared.change(|files| files.paths.push_back(path));
     }
@@ -60,8 +60,8 @@ impl Drop for Flush {
 }
 
 impl Shared {
-    fn change(&self, how: impl FnOnce(&mut Files)) {
-        how(&mut self.files.lock().unwrap_or_else(PoisonError::into_inner));
+    fn change(&self, update: impl FnOnce(&mut Files)) {
+        update(&mut self.files.lock().unwrap_or_else(PoisonError::into_inner));
         self.changed.notify_one();
     }
 
@@ -71,7 +71,7 @@ impl Shared {
         }
     }
 
-    /// Waits for something to do; none when it is over.
+    /// Waits for the next file to sync. Returns `None` after shutdown.
     fn next(&self) -> Option<PathBuf> {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
@@ -91,7 +91,7 @@ impl Shared {
     }
 }
 
-/// A folder, a link, or one that is gone again does not matter.
+/// Errors are ignored: the path may be a directory, a link or already removed.
 fn send(path: &Path) {
     if let Ok(file) = File::open(path) {
         let _ = file.sync_data();

@@ -1,4 +1,4 @@
-//! Folders with everything below them.
+//! Inspects and empties local directory trees.
 
 use std::path::Path;
 
@@ -18,8 +18,8 @@ pub fn is_content(entry: &std::io::Result<std::fs::DirEntry>) -> bool {
 }
 
 /// Removes `lost+found`, which PostgreSQL's tools cannot read. Fails if it holds recovered files.
-pub fn remove_lost_and_found(folder: &Path) -> Result<(), Error> {
-    let path = folder.join(LOST_AND_FOUND);
+pub fn remove_lost_and_found(dir: &Path) -> Result<(), Error> {
+    let path = dir.join(LOST_AND_FOUND);
     match std::fs::remove_dir(&path) {
         Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(Error::File {
             verb: "remove",
@@ -30,9 +30,9 @@ pub fn remove_lost_and_found(folder: &Path) -> Result<(), Error> {
     }
 }
 
-/// Empties a folder. It may be a mount point, and stays.
-pub fn clear(folder: &Path) -> std::io::Result<()> {
-    let entries = match std::fs::read_dir(folder) {
+/// Empties a directory without removing it, because it may be a mount point.
+pub fn clear(dir: &Path) -> std::io::Result<()> {
+    let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
@@ -46,12 +46,12 @@ pub fn clear(folder: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// How much lies in it.
-pub fn bytes_below(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+/// The total size of the files below a directory.
+pub fn bytes_below(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(facts) if facts.is_dir() => bytes_below(&entry.path()),
-        Ok(facts) => facts.len(),
+        Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
+        Ok(metadata) => metadata.len(),
         Err(_) => 0,
     });
     sizes.sum()

@@ -1,8 +1,8 @@
-//! What keeps a backup from being pruned: pins, which people set, and leases, which running restores and
-//! verifications take and which end by themselves.
+//! Protects backups from pruning: operators set pins, and running restores and verifications take
+//! leases that expire.
 //!
-//! A restore takes its lease first and looks for the manifest again afterwards; pruning removes manifests
-//! first and looks for leases again afterwards. One of the two sees the other.
+//! A restore writes its lease and then rereads the manifest. Pruning deletes the manifests and then
+//! rereads the leases. At least one of them therefore sees the other.
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -11,33 +11,33 @@ use serde::{Deserialize, Serialize};
 use crate::manifest::Manifest;
 use crate::{Error, Put, Repository};
 
-/// Kept until somebody unpins it.
+/// Keeps a backup until an operator unpins it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pin {
-    /// The backup.
+    /// The backup ID.
     pub backup: String,
-    /// Why, in somebody's words.
+    /// The operator's reason.
     pub why: String,
-    /// Who pinned it.
+    /// The user who pinned the backup.
     pub by: String,
-    /// When. Unix time in milliseconds.
+    /// When the backup was pinned, in Unix milliseconds.
     pub at_unix_ms: i64,
 }
 
-/// Kept while something runs.
+/// Keeps a backup while an operation uses it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Lease {
-    /// Its name.
+    /// The lease ID.
     pub id: String,
-    /// The backup.
+    /// The backup ID.
     pub backup: String,
-    /// What runs: `restore`, `verify`.
+    /// The operation: `restore` or `verify`.
     pub what: String,
-    /// Who started it, and where.
+    /// The user and host that started the operation.
     pub by: String,
-    /// Until when it counts. Unix time in milliseconds.
+    /// When the lease expires, in Unix milliseconds.
     pub expires_unix_ms: i64,
 }
 
@@ -49,7 +49,7 @@ fn lease_name(database: u64, id: &str) -> String {
     format!("{database}/lease/{id}.json")
 }
 
-/// Now, in milliseconds of Unix time.
+/// The current time in Unix milliseconds.
 pub fn now_unix_ms() -> i64 {
     Timestamp::now().as_millisecond()
 }
@@ -57,26 +57,26 @@ pub fn now_unix_ms() -> i64 {
 /// Pins a backup.
 ///
 /// # Errors
-/// The store; it is pinned already.
+/// Fails on a store error, or if the backup is already pinned.
 pub async fn pin(repository: &Repository, database: u64, pin: &Pin) -> Result<(), Error> {
     let name = pin_name(database, &pin.backup);
     match put(repository, &name, pin).await? {
         Put::Stored => Ok(()),
         Put::WasThere => {
-            let said: Option<Pin> = get(repository, &name).await?;
-            let said = said.map_or_else(String::new, |it| format!(" by {}: {}", it.by, it.why));
+            let existing: Option<Pin> = get(repository, &name).await?;
+            let existing = existing.map_or_else(String::new, |pin| format!(" by {}: {}", pin.by, pin.why));
             Err(Error::Refused(format!(
-                "backup {} is pinned already{said}",
+                "backup {} is already pinned{existing}",
                 pin.backup
             )))
         }
     }
 }
 
-/// Takes a pin away.
+/// Removes a pin.
 ///
 /// # Errors
-/// The store; there is none.
+/// Fails on a store error, or if the backup is not pinned.
 pub async fn unpin(repository: &Repository, database: u64, backup: &str) -> Result<(), Error> {
     let name = pin_name(database, backup);
     match repository.get(&name).await? {
@@ -85,26 +85,27 @@ pub async fn unpin(repository: &Repository, database: u64, backup: &str) -> Resu
     }
 }
 
-/// All pins of a database.
+/// Lists the pins of a database.
 ///
 /// # Errors
-/// The store; one that cannot be read: what it keeps is not known then.
+/// Fails on a store error or an unreadable pin, because the backup that it protects is then
+/// unknown.
 pub async fn pins(repository: &Repository, database: u64) -> Result<Vec<Pin>, Error> {
     all(repository, &format!("{database}/pin")).await
 }
 
-/// All leases of a database, also those that have expired.
+/// Lists the leases of a database, including expired ones.
 ///
 /// # Errors
-/// The store; one that cannot be read.
+/// Fails on a store error or an unreadable lease.
 pub async fn leases(repository: &Repository, database: u64) -> Result<Vec<Lease>, Error> {
     all(repository, &format!("{database}/lease")).await
 }
 
-/// Takes a lease, and makes sure that the backup was still there afterwards.
+/// Takes a lease, then checks that the backup still exists.
 ///
 /// # Errors
-/// The store (credentials that only read); the backup was pruned meanwhile.
+/// Fails on a store error, such as read-only credentials, or if the backup has just been pruned.
 pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> Result<(), Error> {
     put(repository, &lease_name(backup.database, &lease.id), lease).await?;
     match crate::manifest::read(repository, backup.database, &backup.id).await? {
@@ -112,22 +113,22 @@ pub async fn take(repository: &Repository, backup: &Manifest, lease: &Lease) -> 
         None => {
             give_back(repository, backup.database, &lease.id).await;
             Err(Error::Refused(format!(
-                "backup {} was pruned at this moment",
+                "backup {} has just been pruned",
                 backup.id
             )))
         }
     }
 }
 
-/// Ends a lease; one that cannot be removed ends by itself.
+/// Releases a lease. One that cannot be deleted is left to expire.
 pub async fn give_back(repository: &Repository, database: u64, id: &str) {
     if let Err(error) = repository.delete(&lease_name(database, id)).await {
-        tracing::debug!(%error, id, "a lease stays until it expires");
+        tracing::debug!(%error, id, "could not release the backup lease; it will expire");
     }
 }
 
-async fn put<T: Serialize>(repository: &Repository, name: &str, what: &T) -> Result<Put, Error> {
-    let text = serde_json::to_vec_pretty(what).map_err(|error| bad(name)(error))?;
+async fn put<T: Serialize>(repository: &Repository, name: &str, document: &T) -> Result<Put, Error> {
+    let text = serde_json::to_vec_pretty(document).map_err(|error| bad(name)(error))?;
     repository.put_new(name, text.into()).await
 }
 
@@ -140,7 +141,7 @@ async fn get<T: DeserializeOwned>(repository: &Repository, name: &str) -> Result
 async fn all<T: DeserializeOwned>(repository: &Repository, folder: &str) -> Result<Vec<T>, Error> {
     let mut found = Vec::new();
     for name in repository.list(folder).await? {
-        // One that ended since it was listed is none.
+        // A hold may have been removed since the listing.
         found.extend(get(repository, &name).await?);
     }
     Ok(found)
@@ -150,6 +151,6 @@ fn bad(name: &str) -> impl Fn(serde_json::Error) -> Error + use<> {
     let name = name.to_owned();
     move |error| Error::BadDocument {
         name: name.clone(),
-        why: error.to_string(),
+        reason: error.to_string(),
     }
 }

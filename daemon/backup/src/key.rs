@@ -1,4 +1,4 @@
-//! `clusterd-backup key`: keys of people and of a repository.
+//! `clusterd-backup key`: manages encryption keys.
 
 use std::path::PathBuf;
 
@@ -8,34 +8,34 @@ use cluster_backup::{Put, Recipient};
 
 use crate::{Place, Unlock, run};
 
-/// What can be done with keys.
+/// Subcommands of `key`.
 #[derive(Subcommand)]
 pub enum KeyCommand {
-    /// Make a pair of keys: the private one in a new file, the public one printed.
+    /// Generate a key pair: write the private key to a new file and print the public key.
     Generate {
-        /// The new file; keep it off the database hosts, and keep a copy.
+        /// Write the private key to this file. Keep it off the database hosts, and keep a copy.
         file: PathBuf,
     },
-    /// Try whether every data key of the repository can be opened.
+    /// Check that every data key in the repository can be decrypted.
     Check {
         #[command(flatten)]
         repository: Place,
         #[command(flatten)]
         unlock: Unlock,
     },
-    /// Let one more private key open everything that is in the repository; no content is written again.
+    /// Give another private key access to the whole repository, without re-encrypting any content.
     Add {
         #[command(flatten)]
         repository: Place,
         #[command(flatten)]
         unlock: Unlock,
-        /// The new public key.
+        /// Add this public key.
         #[arg(long)]
         recipient: Recipient,
     },
 }
 
-/// Does it.
+/// Runs a `key` subcommand.
 pub fn key(command: KeyCommand) -> anyhow::Result<()> {
     match command {
         KeyCommand::Generate { file } => {
@@ -56,39 +56,39 @@ pub fn key(command: KeyCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn check(place: Place, unlock: Unlock) -> anyhow::Result<()> {
-    let checked = keys::check(&place.open(&unlock).await?).await?;
-    let closed = closed(checked.iter());
+async fn check(args: Place, unlock: Unlock) -> anyhow::Result<()> {
+    let checked = keys::check(&args.open(&unlock).await?).await?;
+    let failed = closed(checked.iter());
     println!(
-        "{} of {} data keys can be opened.",
-        checked.len() - closed,
+        "{} of {} data keys can be decrypted.",
+        checked.len() - failed,
         checked.len()
     );
     anyhow::ensure!(
-        closed == 0,
-        "{closed} of {} data keys cannot be opened",
+        failed == 0,
+        "could not decrypt {failed} of {} data keys",
         checked.len()
     );
     Ok(())
 }
 
-async fn add(place: Place, unlock: Unlock, recipient: Recipient) -> anyhow::Result<()> {
-    let done = keys::add(&place.open(&unlock).await?, &recipient).await?;
-    let closed = closed(done.iter().map(|(checked, _)| checked));
-    let added = done.iter().filter(|(_, put)| *put == Put::Stored).count();
+async fn add(args: Place, unlock: Unlock, recipient: Recipient) -> anyhow::Result<()> {
+    let results = keys::add(&args.open(&unlock).await?, &recipient).await?;
+    let failed = closed(results.iter().map(|(checked, _)| checked));
+    let added = results.iter().filter(|(_, put)| *put == Put::Stored).count();
     println!(
-        "{recipient} can open {added} data keys more; {} were open to it before.",
-        done.len() - added - closed
+        "{recipient} can now decrypt {added} more data keys; it already had access to {}.",
+        results.len() - added - failed
     );
     anyhow::ensure!(
-        closed == 0,
-        "{closed} of {} data keys cannot be opened",
-        done.len()
+        failed == 0,
+        "could not decrypt {failed} of {} data keys",
+        results.len()
     );
     Ok(())
 }
 
-/// Names those that cannot be opened.
+/// Prints the error of each key that could not be decrypted, and returns their number.
 fn closed<'a>(checked: impl Iterator<Item = &'a Checked>) -> usize {
     let mut count = 0;
     for key in checked {

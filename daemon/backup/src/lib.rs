@@ -1,8 +1,9 @@
-//! The repository: base backups and archived WAL in an object store, and restore from it.
+//! Stores base backups and archived WAL in a repository, and restores from it.
 //!
-//! Knows object stores and, in their place, pgBackRest; not Raft and not a running PostgreSQL. Objects are written once and never
-//! changed; a backup exists when its manifest does, which is written last. Readers trust what a manifest
-//! lists, and every object carries the hash of its content.
+//! A repository is a directory, an object store or a pgBackRest stanza. This crate depends on
+//! neither Raft nor a running PostgreSQL server. Objects are immutable. A backup exists once its
+//! manifest does, which is written last. Readers rely on the manifest's file list, and check every
+//! object against the hash of its content.
 
 pub mod archive;
 pub mod audit;

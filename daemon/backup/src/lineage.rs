@@ -1,6 +1,5 @@
-//! Which archived WAL belongs together: segments, the timelines they lie on, and where one left another.
-//!
-//! Pure: the archive is listed and read elsewhere (`archive`).
+//! WAL segment numbering and timeline ancestry. Performs no I/O; the `archive` module reads the
+//! files.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +8,16 @@ use cluster_core::model::{Lsn, TimelineId};
 
 use crate::names::WalName;
 
-/// One whole segment: its timeline and its number, counted from the beginning of all WAL.
+/// Identifies a WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Segment {
-    /// On which timeline.
+    /// The segment's timeline.
     pub timeline: TimelineId,
-    /// The how manieth.
+    /// The segment number, counted from LSN 0/0.
     pub number: u64,
 }
 
-/// How large a segment is. Unit: bytes. A power of two between 1 MiB and 1 GiB, fixed by initdb.
+/// `wal_segment_size` in bytes: a power of two between 1 MiB and 1 GiB, set by `initdb`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSize(u64);
 
@@ -29,66 +28,66 @@ impl Default for SegmentSize {
 }
 
 impl SegmentSize {
-    /// None when PostgreSQL knows no such size.
+    /// Returns `None` for a size that PostgreSQL does not allow.
     pub fn new(bytes: u64) -> Option<SegmentSize> {
-        let is_good = bytes.is_power_of_two() && (1 << 20..=1 << 30).contains(&bytes);
-        is_good.then_some(SegmentSize(bytes))
+        let is_valid = bytes.is_power_of_two() && (1 << 20..=1 << 30).contains(&bytes);
+        is_valid.then_some(SegmentSize(bytes))
     }
 
-    /// In bytes.
+    /// The size in bytes.
     pub fn bytes(self) -> u64 {
         self.0
     }
 
-    /// The number of the segment that holds a position.
+    /// The number of the segment that contains an LSN.
     pub fn number(self, at: Lsn) -> u64 {
         at.0 / self.0
     }
 
-    /// Where a segment begins.
+    /// The LSN at which a segment starts.
     pub fn begin(self, number: u64) -> Lsn {
         Lsn(number.saturating_mul(self.0))
     }
 
-    /// What PostgreSQL names a segment.
+    /// The file name of a segment.
     pub fn name(self, segment: Segment) -> String {
-        let each = (1 << 32) / self.0;
+        let per_log = (1 << 32) / self.0;
         format!(
             "{:08X}{:08X}{:08X}",
             segment.timeline.0,
-            segment.number / each,
-            segment.number % each
+            segment.number / per_log,
+            segment.number % per_log
         )
     }
 
-    /// The segment of a name, also of its `.partial` and `.backup`; none for a history and for a number
-    /// that this size does not have.
+    /// Parses the name of a segment, or of its `.partial` or `.backup` file. Returns `None` for a
+    /// history file, or a number that is invalid at this size.
     pub fn segment(self, name: &WalName) -> Option<Segment> {
         let digits = name.as_str().get(..24)?;
         let part = |from: usize| u64::from_str_radix(digits.get(from..from + 8)?, 16).ok();
-        let each = (1 << 32) / self.0;
+        let per_log = (1 << 32) / self.0;
         let (timeline, log, low) = (part(0)?, part(8)?, part(16)?);
-        (low < each).then_some(Segment {
+        (low < per_log).then_some(Segment {
             timeline: TimelineId(u32::try_from(timeline).ok()?),
-            number: log * each + low,
+            number: log * per_log + low,
         })
     }
 }
 
-/// The histories of an archive: for each timeline the lines of its file, oldest first.
+/// The lines of each timeline's history file, oldest first.
 pub type Histories = BTreeMap<TimelineId, Vec<HistoryLine>>;
 
-/// One stretch of a path: WAL of `timeline` up to `until`; the last stretch has no end.
+/// The part of a recovery path that is on one timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stretch {
-    /// On which timeline.
+    /// The timeline.
     pub timeline: TimelineId,
-    /// Where the next one begins.
+    /// Where the next timeline forks. `None` for the last span.
     pub until: Option<Lsn>,
 }
 
-/// How recovery gets from the beginning of all WAL to `timeline`. One without a history is taken for a
-/// first one.
+/// The timelines that recovery passes through to reach `timeline`. A timeline without a history
+/// file is treated as having no ancestors.
 pub fn path(histories: &Histories, timeline: TimelineId) -> Vec<Stretch> {
     let lines = histories.get(&timeline).map_or(&[][..], Vec::as_slice);
     let before = lines.iter().map(|line| Stretch {
@@ -102,19 +101,20 @@ pub fn path(histories: &Histories, timeline: TimelineId) -> Vec<Stretch> {
     before.chain([own]).collect()
 }
 
-/// Whether somebody used the timeline: a number that was granted in vain has a placeholder that ends at 0/0.
+/// Whether a timeline was used. One that was allocated but never promoted to has a placeholder
+/// history that ends at 0/0.
 pub fn is_real(lines: &[HistoryLine]) -> bool {
     lines.iter().all(|line| line.end != Lsn::ZERO)
 }
 
-/// Whether recovery that is at `from` on timeline `on` can go along to `timeline`.
+/// Whether recovery at LSN `from` on timeline `on` can reach `timeline`.
 pub fn reaches(histories: &Histories, on: TimelineId, from: Lsn, timeline: TimelineId) -> bool {
     path(histories, timeline)
         .iter()
-        .any(|stretch| stretch.timeline == on && stretch.until.is_none_or(|end| end >= from))
+        .any(|span| span.timeline == on && span.until.is_none_or(|end| end >= from))
 }
 
-/// The highest timeline that recovery at `from` on timeline `on` can get to: the main line.
+/// The highest timeline that recovery at LSN `from` on timeline `on` can reach.
 pub fn newest(histories: &Histories, on: TimelineId, from: Lsn) -> TimelineId {
     let mut known = histories.iter().rev();
     known
@@ -122,16 +122,16 @@ pub fn newest(histories: &Histories, on: TimelineId, from: Lsn) -> TimelineId {
         .map_or(on, |(timeline, _)| (*timeline).max(on))
 }
 
-/// On which timeline recovery looks for a segment: the newest of the path that has begun by its end.
-/// Source: XLogFileReadAnyTLI of PostgreSQL.
+/// The timeline from which recovery reads a segment: the newest on the path that starts in or
+/// before it, as in PostgreSQL's `XLogFileReadAnyTLI`.
 pub fn timeline_of(path: &[Stretch], size: SegmentSize, number: u64) -> Option<TimelineId> {
-    let mut begun = Some(0);
+    let mut first_segment = Some(0);
     let mut found = None;
-    for stretch in path {
-        if begun.is_some_and(|begun| begun <= number) {
-            found = Some(stretch.timeline);
+    for span in path {
+        if first_segment.is_some_and(|first_segment| first_segment <= number) {
+            found = Some(span.timeline);
         }
-        begun = stretch.until.map(|end| size.number(end));
+        first_segment = span.until.map(|end| size.number(end));
     }
     found
 }
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_segment_is_named_as_postgresql_names_it() {
-        for (bytes, at, wanted) in [
+        for (bytes, at, expected) in [
             (16 << 20, Lsn(0x16_B374_D848), "0000000200000016000000B3"),
             (1 << 20, Lsn(0x16_B374_D848), "000000020000001600000B37"),
             (1 << 30, Lsn(0x16_B374_D848), "000000020000001600000002"),
@@ -159,8 +159,8 @@ mod tests {
                 timeline: TimelineId(2),
                 number: size.number(at),
             };
-            assert_eq!(size.name(segment), wanted);
-            let name = WalName::parse(wanted).expect("a name");
+            assert_eq!(size.name(segment), expected);
+            let name = WalName::parse(expected).expect("a name");
             assert_eq!(size.segment(&name), Some(segment));
         }
         assert_eq!(SegmentSize::new(3 << 20), None);
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(at(5), Some(TimelineId(3)));
         assert_eq!(at(9), Some(TimelineId(3)));
         assert_eq!(newest(&histories, TimelineId(1), Lsn(fork)), TimelineId(3));
-        // Beyond the fork it is another line.
+        // After the fork, timeline 3 is no longer reachable.
         assert_eq!(
             newest(&histories, TimelineId(1), Lsn(fork + 1)),
             TimelineId(1)

@@ -1,5 +1,5 @@
-//! clusterd-backup: PostgreSQL's archive and restore commands, and the repository by hand, without any
-//! daemon: what is needed when every host is gone.
+//! `clusterd-backup`: PostgreSQL's archive and restore commands, and repository administration that
+//! works without a daemon, even after every host is lost.
 
 mod ahead;
 mod audit_command;
@@ -9,9 +9,13 @@ mod copy_command;
 mod counts;
 mod external;
 mod fetch_command;
+mod init_command;
 mod key;
+mod list_command;
 mod member_flags;
+mod pin_command;
 mod prune_command;
+mod push_command;
 mod rebuild;
 mod recovery;
 mod restore_command;
@@ -19,32 +23,25 @@ mod sandbox_command;
 mod snapshot_command;
 mod tool;
 mod trial;
+mod verifications_command;
 mod verify_command;
 mod who;
 
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::builder::TypedValueParser as _;
 use clap::{Args, Parser, Subcommand};
-use cluster_backup::archive::chain;
-use cluster_backup::names::WalName;
-use cluster_backup::restore::{Target, moment};
-use cluster_backup::{Options, Repository, identity, manifest};
+use cluster_backup::restore::Target;
+use cluster_backup::{Options, Repository, identity};
 use cluster_core::model::{Lsn, TimelineId};
 
-/// Recovery takes a plain failure for "there is no such file" and ends. Anything above 125 stops it.
-/// Source: PostgreSQL's manual on restore_command.
+/// Recovery treats an ordinary failure of `restore_command` as a missing file and ends normally. An
+/// exit code above 125 aborts it (see `restore_command` in the PostgreSQL manual).
 const STOP_RECOVERY: u8 = 255;
 
-/// The daemon answers when the file is in the repository; PostgreSQL asks again after a failure.
-const PUSH_LIMIT: Duration = Duration::from_secs(120);
-
-/// Backups and archived WAL, by hand.
+/// Manage backups and archived WAL, and run point-in-time recovery (PITR).
 #[derive(Parser)]
 #[command(name = "clusterd-backup", version)]
 struct Flags {
@@ -54,81 +51,86 @@ struct Flags {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Hand a file of pg_wal to the local clusterd (PostgreSQL's archive_command).
+    /// Archive a WAL file through the local clusterd (PostgreSQL's archive_command).
     Push {
-        /// The daemon's socket.
+        /// Connect to the daemon's socket at this path.
         #[arg(long)]
         socket: PathBuf,
-        /// The program that clusterd archives it with: pgBackRest looks for its name here.
+        /// Name the tool that clusterd archives with. pgBackRest checks that archive_command
+        /// contains its name.
         #[arg(long, hide = true)]
         with: Option<String>,
-        /// The file's name.
+        /// Archive the WAL file with this name (%f).
         name: String,
     },
-    /// Bring a file of WAL back (PostgreSQL's restore_command).
+    /// Fetch a WAL file from the archive (PostgreSQL's restore_command).
     Fetch(fetch_command::Flags),
     /// Run the operator's archive_command or restore_command.
     #[command(hide = true, subcommand)]
     External(external::External),
-    /// Fetch what recovery will ask for next: started by `fetch --ahead`.
+    /// Prefetch the segments that recovery needs next. Started by `fetch --ahead`.
     #[command(hide = true)]
     Ahead(ahead::Flags),
-    /// Run a program, such as pg_ctl on a restored copy, that can write below some directories only.
+    /// Run a command, such as pg_ctl on a restored copy, that can write only below the given
+    /// directories.
     Confined(confined::Flags),
-    /// Mark a directory or bucket as a repository. A new cluster does this by itself.
+    /// Initialize a directory or bucket as a repository. A new cluster does this automatically.
     Init {
         #[command(flatten)]
         repository: Place,
-        /// Replace a lost repository: the identifier that the cluster expects.
+        /// Use this identifier, which the cluster expects, to replace a lost repository.
         #[arg(long)]
         id: Option<String>,
     },
-    /// The backups of a repository.
+    /// List the backups in a repository.
     List {
         #[command(flatten)]
         repository: Place,
-        /// As JSON.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Restore a copy for itself into an empty directory, up to a point in time.
+    /// Restore a standalone server into an empty directory, up to a recovery target.
     Restore(restore_command::Flags),
-    /// A copy up to a point in time that runs for itself, and is removed after a while. clusterd runs it.
+    /// Run a temporary standalone restore, and remove it after a time limit. Started by clusterd.
     #[command(hide = true)]
     Sandbox(sandbox_command::Flags),
-    /// Make a data directory for a member of the cluster, that ends exactly at a point in time. clusterd runs it.
+    /// Restore a member's data directory so that its WAL ends exactly at a recovery target. Started
+    /// by clusterd.
     #[command(hide = true)]
     Rebuild(rebuild::Flags),
-    /// The file of a snapshot of a whole cluster.
+    /// Check or restore a cluster snapshot file.
     #[command(subcommand)]
     Snapshot(snapshot_command::SnapshotCommand),
-    /// Keys of encrypted repositories.
+    /// Manage the keys of an encrypted repository.
     #[command(subcommand)]
     Key(key::KeyCommand),
-    /// Is a backup good? Exit code 0 only when it is.
+    /// Verify a backup. Exits with 0 only if verification succeeds.
     Verify(verify_command::Flags),
-    /// Delete backups and WAL that nothing needs any more.
+    /// Delete the backups and WAL that the retention policy no longer needs.
     Prune(prune_command::Flags),
-    /// Keep a backup, however old it gets.
-    Pin(prune_command::PinFlags),
-    /// Let a pinned backup go when its time comes.
+    /// Keep a backup regardless of its age.
+    Pin(pin_command::PinFlags),
+    /// Return a pinned backup to the retention policy.
     Unpin {
         #[command(flatten)]
         repository: Place,
-        /// The backup.
+        /// Unpin the backup with this ID.
         id: String,
     },
-    /// Can this store be a repository, and what may these credentials do? Tries it with small objects of its own.
+    /// Test whether a store can serve as a repository, and what the credentials allow. Writes
+    /// temporary objects.
     Check(Place),
-    /// Does the archive lead from the oldest backup to now without a hole? Exit code 0 only when it does.
+    /// Check the WAL archive for gaps since the oldest backup. Exits with 0 only if it finds no
+    /// problem.
     Audit(audit_command::Flags),
-    /// Copy to another repository what is missing there, for example to one far away.
+    /// Copy missing objects to another repository, such as an off-site mirror.
     Copy(copy_command::Flags),
-    /// The results of verifications that were kept.
+    /// List the stored verification results.
     Verifications {
         #[command(flatten)]
         repository: Place,
-        /// As JSON.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
@@ -136,17 +138,18 @@ enum Command {
 
 #[derive(Args)]
 struct Place {
-    /// The repository: an absolute path of a directory, or the URL of an object store.
+    /// Use this repository: the absolute path of a directory, or the URL of an object store.
     #[arg(long, env = "CLUSTERD_REPOSITORY")]
     repository: String,
-    /// File of the object store's options and credentials; only its owner may read it.
+    /// Read the object store's options and credentials from this file, which only its owner may
+    /// access.
     #[arg(long, value_name = "FILE", env = "CLUSTERD_REPOSITORY_CREDENTIALS")]
     credentials: Option<PathBuf>,
 }
 
 #[derive(Args)]
 struct Unlock {
-    /// File of a private key that opens an encrypted repository; only its owner may read it.
+    /// Decrypt the repository with the private key in this file, which only its owner may access.
     #[arg(long, value_name = "FILE", env = "CLUSTERD_BACKUP_IDENTITY")]
     identity: Option<PathBuf>,
 }
@@ -169,7 +172,7 @@ impl Place {
     }
 }
 
-/// The one that was named, else the only one that is there.
+/// The database that was named, or else the only one in the repository.
 async fn database_of(repository: &Repository, named: Option<u64>) -> anyhow::Result<u64> {
     if let Some(database) = named {
         return Ok(database);
@@ -177,16 +180,16 @@ async fn database_of(repository: &Repository, named: Option<u64>) -> anyhow::Res
     let all = identity::databases(repository).await?;
     match all.as_slice() {
         [one] => Ok(*one),
-        [] => anyhow::bail!("{} holds nothing", repository.place()),
-        _ => anyhow::bail!("there are several databases ({all:?}): --database says which"),
+        [] => anyhow::bail!("repository {} is empty", repository.place()),
+        _ => anyhow::bail!("the repository contains several databases ({}): select one with --database", all.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")),
     }
 }
 
-/// The arguments by which another process of this program opens the same repository.
-fn passed_on(place: &Place, unlock: &Unlock) -> anyhow::Result<Vec<String>> {
-    let mut arguments = vec!["--repository".to_owned(), place.repository.clone()];
+/// The arguments with which a child process opens the same repository.
+fn passed_on(args: &Place, unlock: &Unlock) -> anyhow::Result<Vec<String>> {
+    let mut arguments = vec!["--repository".to_owned(), args.repository.clone()];
     for (flag, file) in [
-        ("--credentials", &place.credentials),
+        ("--credentials", &args.credentials),
         ("--identity", &unlock.identity),
     ] {
         if let Some(file) = file {
@@ -197,22 +200,22 @@ fn passed_on(place: &Place, unlock: &Unlock) -> anyhow::Result<Vec<String>> {
     Ok(arguments)
 }
 
-/// Up to where.
+/// The recovery target.
 #[derive(Args)]
 struct TargetFlags {
-    /// Up to this time, inclusive: "2026-11-21 10:00:00 UTC", "15 minutes ago".
+    /// Recover up to and including this time: "2026-11-21 10:00:00 UTC", "15 minutes ago".
     #[arg(long, group = "target")]
     to: Option<String>,
-    /// Up to this position, inclusive.
+    /// Recover up to and including this LSN.
     #[arg(long, group = "target")]
     lsn: Option<Lsn>,
-    /// Up to this transaction, inclusive.
+    /// Recover up to and including this transaction.
     #[arg(long, group = "target")]
     xid: Option<u64>,
-    /// Up to the restore point of this name.
+    /// Recover up to the restore point with this name.
     #[arg(long, group = "target")]
     name: Option<String>,
-    /// Everything that was archived (the default).
+    /// Recover to the end of the WAL archive (the default).
     #[arg(long, group = "target")]
     latest: bool,
     /// Follow this timeline instead of the one that the target implies.
@@ -222,8 +225,8 @@ struct TargetFlags {
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
-    let ended = match flags.command {
-        Command::Push { socket, name, .. } => push(&socket, &name).map(|()| ExitCode::SUCCESS),
+    let result = match flags.command {
+        Command::Push { socket, name, .. } => push_command::run(&socket, &name).map(|()| ExitCode::SUCCESS),
         Command::Fetch(flags) => match run(fetch_command::fetch(&flags)) {
             Ok(true) => Ok(ExitCode::SUCCESS),
             Ok(false) => Ok(ExitCode::FAILURE),
@@ -238,9 +241,9 @@ fn main() -> ExitCode {
             Ok(never) => match never {},
             Err(error) => Err(error),
         },
-        Command::Init { repository, id } => run(init(&repository, id)).map(|()| ExitCode::SUCCESS),
+        Command::Init { repository, id } => run(init_command::run(&repository, id)).map(|()| ExitCode::SUCCESS),
         Command::List { repository, json } => {
-            run(list(&repository, json)).map(|()| ExitCode::SUCCESS)
+            run(list_command::run(&repository, json)).map(|()| ExitCode::SUCCESS)
         }
         Command::Restore(flags) => run(restore_command::run(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Sandbox(flags) => run(sandbox_command::run(&flags)).map(|()| ExitCode::SUCCESS),
@@ -248,19 +251,19 @@ fn main() -> ExitCode {
         Command::Snapshot(command) => Ok(snapshot_command::run(&command)),
         Command::Key(command) => key::key(command).map(|()| ExitCode::SUCCESS),
         Command::Prune(flags) => run(prune_command::prune(&flags)).map(|()| ExitCode::SUCCESS),
-        Command::Pin(flags) => run(prune_command::pin(&flags)).map(|()| ExitCode::SUCCESS),
+        Command::Pin(flags) => run(pin_command::pin(&flags)).map(|()| ExitCode::SUCCESS),
         Command::Unpin { repository, id } => {
-            run(prune_command::unpin(&repository, &id)).map(|()| ExitCode::SUCCESS)
+            run(pin_command::unpin(&repository, &id)).map(|()| ExitCode::SUCCESS)
         }
         Command::Verify(flags) => run(verify_command::verify(&flags)),
         Command::Copy(flags) => run(copy_command::run(&flags)).map(|()| ExitCode::SUCCESS),
-        Command::Check(place) => run(check_command::run(&place)),
+        Command::Check(args) => run(check_command::run(&args)),
         Command::Audit(flags) => run(audit_command::audit(&flags)),
         Command::Verifications { repository, json } => {
-            run(verify_command::list(&repository, json)).map(|()| ExitCode::SUCCESS)
+            run(verifications_command::run(&repository, json)).map(|()| ExitCode::SUCCESS)
         }
     };
-    ended.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("clusterd-backup: {error:#}");
         ExitCode::FAILURE
     })
@@ -274,64 +277,6 @@ fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // A cancelled search may still be waiting for the repository.
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
-}
-
-fn push(socket: &Path, name: &str) -> anyhow::Result<()> {
-    let name = WalName::parse(name)?;
-    let mut stream = UnixStream::connect(socket)
-        .with_context(|| format!("clusterd does not listen on {}", socket.display()))?;
-    stream.set_read_timeout(Some(PUSH_LIMIT))?;
-    writeln!(stream, "push {}", name.as_str())?;
-    let mut answer = String::new();
-    BufReader::new(stream)
-        .read_line(&mut answer)
-        .context("clusterd did not answer")?;
-    match answer.trim() {
-        "ok" => Ok(()),
-        "" => anyhow::bail!("clusterd ended"),
-        why => anyhow::bail!("{}", why.strip_prefix("error ").unwrap_or(why)),
-    }
-}
-
-async fn init(place: &Place, wanted: Option<String>) -> anyhow::Result<()> {
-    let repository = place.open_unchecked(&Unlock { identity: None })?;
-    let id = identity::create(&repository, wanted.clone()).await?;
-    identity::require(&repository, wanted.as_ref().unwrap_or(&id)).await?;
-    println!("{} is repository {id}.", place.repository);
-    Ok(())
-}
-
-async fn list(place: &Place, json: bool) -> anyhow::Result<()> {
-    let listed = manifest::read_all(&place.open(&Unlock { identity: None }).await?).await?;
-    let backups = listed.backups;
-    if json {
-        println!("{}", serde_json::to_string_pretty(&backups)?);
-        return Ok(());
-    }
-    for backup in &backups {
-        let bytes = backup.bytes();
-        println!(
-            "{}  database {}  PostgreSQL {}  of {} at epoch {}  complete {} ({})  {bytes} bytes  {}",
-            backup.id,
-            backup.database,
-            backup.major,
-            backup.member,
-            backup.epoch,
-            moment(backup.ended_unix_ms),
-            backup.end,
-            backup.kind(),
-        );
-    }
-    if backups.is_empty() {
-        println!("no backup in {}", place.repository);
-    }
-    match listed.damaged.as_slice() {
-        [] => Ok(()),
-        damaged => {
-            let damaged: Vec<String> = damaged.iter().map(|it| chain(it)).collect();
-            anyhow::bail!("{}", damaged.join("; "))
-        }
-    }
 }
 
 fn target(flags: &TargetFlags) -> anyhow::Result<Target> {

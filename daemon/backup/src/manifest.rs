@@ -1,4 +1,4 @@
-//! What a backup is: written last, so that a backup is whole or not there.
+//! The manifest of a backup. It is written last, so a backup is either complete or invisible.
 
 use cluster_core::model::{CataloguedBackup, Epoch, Lsn, MemberName, TimelineId};
 use serde::{Deserialize, Serialize};
@@ -8,44 +8,46 @@ use crate::names;
 use crate::pieces::Unfinished;
 use crate::{Error, Repository, streams};
 
-/// What its object is called.
+/// The file name of a manifest.
 pub use crate::names::MANIFEST as NAME;
 
-/// The version of this document.
+/// The manifest format version of full backups.
 pub(crate) const FORMAT: u32 = 1;
 /// The version for block-level backups. Full backups keep version 1, which release 0.1.0 reads.
 pub(crate) const BLOCKS_FORMAT: u32 = 2;
 
-/// One stored file of a backup: an archive of a directory, or PostgreSQL's own manifest.
+/// One file of a backup: a tar archive or PostgreSQL's `backup_manifest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredFile {
-    /// As pg_basebackup wrote it: `base.tar`, `pg_wal.tar`, `<oid>.tar`, `backup_manifest`.
+    /// The name that `pg_basebackup` gave it: `base.tar`, `pg_wal.tar`, `<oid>.tar` or
+    /// `backup_manifest`.
     pub name: String,
-    /// Its size before compression. Unit: bytes.
+    /// The uncompressed size in bytes.
     pub bytes: u64,
-    /// Its SHA-256 before compression; of one in pieces, that of theirs, one after the other as text.
+    /// The SHA-256 of the uncompressed content. For a chunked file, the SHA-256 of the concatenated
+    /// hexadecimal chunk hashes.
     pub sha256: String,
-    /// Each an object of its own, in their order; none: it is one object.
+    /// The chunks in order, one object each. Empty if the file is a single object.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pieces: Vec<Piece>,
 }
 
-/// Part of a large file.
+/// A chunk of a large file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Piece {
-    /// Its size before compression. Unit: bytes.
+    /// The uncompressed size in bytes.
     pub bytes: u64,
-    /// Its SHA-256 before compression.
+    /// The SHA-256 of the uncompressed content.
     pub sha256: String,
 }
 
 impl StoredFile {
-    /// Of what it was stored in.
+    /// Describes a file that was stored as these chunks.
     pub(crate) fn of(name: &str, pieces: Vec<Piece>) -> StoredFile {
-        let hashes: String = pieces.iter().map(|it| it.sha256.as_str()).collect();
-        let bytes = pieces.iter().map(|it| it.bytes).sum();
+        let hashes: String = pieces.iter().map(|piece| piece.sha256.as_str()).collect();
+        let bytes = pieces.iter().map(|piece| piece.bytes).sum();
         let (sha256, pieces) = match pieces.len() {
             1 => (hashes, Vec::new()),
             _ => (streams::hash(hashes.as_bytes()), pieces),
@@ -59,56 +61,57 @@ impl StoredFile {
     }
 }
 
-/// One base backup.
+/// Describes one base backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// The version of this document.
+    /// The manifest format version.
     pub format: u32,
-    /// Name of the backup, unique in its repository.
+    /// The backup ID, unique within the repository.
     pub id: String,
     /// System identifier of the database.
     pub database: u64,
     /// Major version of PostgreSQL.
     pub major: u32,
-    /// Whose data was copied.
+    /// The member that was backed up.
     pub member: MemberName,
-    /// The newest epoch when it was taken.
+    /// The newest epoch at the time of the backup.
     pub epoch: Epoch,
     /// The timeline of its WAL.
     pub timeline: TimelineId,
-    /// Where replay begins.
+    /// The LSN at which WAL replay starts.
     pub start: Lsn,
-    /// Where it is consistent.
+    /// The LSN at which the backup becomes consistent.
     pub end: Lsn,
-    /// When it began. Unix time in milliseconds.
+    /// The start time, in Unix milliseconds.
     pub began_unix_ms: i64,
-    /// When it was complete: it can be the base for any later moment. Unix time in milliseconds, rounded up.
+    /// The end time, in Unix milliseconds, rounded up. The backup can serve any later recovery
+    /// target.
     pub ended_unix_ms: i64,
-    /// The data key that its files are encrypted to; none: they are not.
+    /// The data key that the files are encrypted to. `None` if they are not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// How much of the data it holds itself.
+    /// Whether the backup is full or incremental.
     #[serde(default, skip_serializing_if = "Extent::is_plain")]
     pub extent: Extent,
-    /// Its files.
+    /// The files of the backup.
     pub files: Vec<StoredFile>,
 }
 
-/// The file of a backup with the WAL that makes it consistent.
+/// The backup file with the WAL that makes the backup consistent.
 pub const OWN_WAL: &str = "pg_wal.tar";
 
-/// The number of the tablespace that a file of a backup holds, if it holds one.
+/// The tablespace OID, if `file` is a tablespace archive.
 pub fn tablespace(file: &str) -> Option<&str> {
     let number = file.strip_suffix(".tar")?;
     number
         .bytes()
-        .all(|it| it.is_ascii_digit())
+        .all(|byte| byte.is_ascii_digit())
         .then_some(number)
 }
 
 impl Manifest {
-    /// The numbers of its tablespaces.
+    /// The OIDs of the backup's tablespaces.
     pub fn tablespaces(&self) -> impl Iterator<Item = &str> {
         self.restored_sizes()
             .into_iter()
@@ -136,8 +139,9 @@ impl Manifest {
         self.restored_sizes().iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// From where on the archive must have WAL for it. Most bring their own up to where they are consistent, and one of a standby
-    /// may begin long before that; those of pgBackRest may not.
+    /// The LSN from which recovery needs the WAL archive. Most backups include their own WAL up to
+    /// the consistency point, which for a standby may be long after the start. pgBackRest backups
+    /// may not.
     pub fn needs_archive_from(&self) -> Lsn {
         match self.files.iter().any(|file| file.name == OWN_WAL) {
             true => self.end,
@@ -145,12 +149,12 @@ impl Manifest {
         }
     }
 
-    /// The size of its own files before compression. Unit: bytes.
+    /// The uncompressed size of the backup's own files, in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// What a catalogue says of it.
+    /// The backup's entry in the replicated catalog.
     pub fn entry(&self) -> CataloguedBackup {
         CataloguedBackup {
             id: self.id.clone(),
@@ -167,7 +171,7 @@ impl Manifest {
         }
     }
 
-    /// The objects of one of its files, in their order, each with the hash of its content.
+    /// The object names and content hashes of a file, in order.
     pub fn objects(&self, file: &StoredFile) -> Vec<(String, String)> {
         match file.pieces.as_slice() {
             [] => vec![(self.object(&file.name), file.sha256.clone())],
@@ -181,7 +185,7 @@ impl Manifest {
         }
     }
 
-    /// The object of a file, or of a piece of one.
+    /// The object name of a file or chunk.
     pub fn object(&self, file: &str) -> String {
         let plain = names::of_backup(self.database, &self.id, &format!("{file}.zst"));
         match &self.key {
@@ -191,42 +195,42 @@ impl Manifest {
     }
 }
 
-/// The name of a backup: when it began, of whom, and a number that tells two of one second apart. Sorts
-/// by time.
+/// Builds a backup ID from the start time, the member and a number that distinguishes backups
+/// started in the same second. IDs sort by time.
 pub fn id_of(began_unix_ms: i64, member: &MemberName, number: u16) -> String {
     let second = began_unix_ms - began_unix_ms.rem_euclid(1000);
-    let moment = crate::restore::moment(second).replace(['-', ':'], "");
-    format!("{moment}-{member}-{number:04x}")
+    let timestamp = crate::restore::moment(second).replace(['-', ':'], "");
+    format!("{timestamp}-{member}-{number:04x}")
 }
 
-/// Stores the files of a directory and the manifest after them.
+/// Uploads the files in a directory, then the manifest.
 ///
 /// # Errors
-/// A file, the store, or a backup of this name is there.
+/// Fails on a file or store error, or if a backup with this ID exists.
 pub async fn store(
     repository: &Repository,
-    facts: Manifest,
-    folder: &std::path::Path,
+    template: Manifest,
+    dir: &std::path::Path,
     files: &[String],
 ) -> Result<Manifest, Error> {
-    let mut begun = Unfinished::begin(repository, facts.clone(), 0).await?;
-    begun.describe(facts, files, folder);
-    begun.store(repository, folder).await
+    let mut upload = Unfinished::begin(repository, template.clone(), 0).await?;
+    upload.describe(template, files, dir);
+    upload.store(repository, dir).await
 }
 
-/// What manifests there are.
+/// The manifests in a repository.
 #[derive(Debug, Default)]
 pub struct Listed {
     /// Every complete backup of every database, oldest first.
     pub backups: Vec<Manifest>,
-    /// Why others cannot be read. They must not keep anybody from using those.
+    /// The errors for unreadable manifests, which must not prevent the use of other backups.
     pub damaged: Vec<Error>,
 }
 
-/// Reads every manifest of the repository.
+/// Reads every manifest in the repository.
 ///
 /// # Errors
-/// The store.
+/// Fails on a store error.
 pub async fn read_all(repository: &Repository) -> Result<Listed, Error> {
     let mut listed = Listed::default();
     for database in repository.folders("").await? {
@@ -235,7 +239,7 @@ pub async fn read_all(repository: &Repository) -> Result<Listed, Error> {
         };
         for id in repository.folders(&names::backups(database)).await? {
             match read(repository, database, &id).await {
-                // Without a manifest it is still being written, or was given up.
+                // A backup without a manifest is in progress or was aborted.
                 Ok(found) => listed.backups.extend(found),
                 Err(error @ Error::BadManifest { .. }) => listed.damaged.push(error),
                 Err(error) => return Err(error),
@@ -248,10 +252,10 @@ pub async fn read_all(repository: &Repository) -> Result<Listed, Error> {
     Ok(listed)
 }
 
-/// Every complete backup of every database in the repository, oldest first.
+/// Lists every complete backup of every database, oldest first.
 ///
 /// # Errors
-/// The store; a manifest that cannot be read.
+/// Fails on a store error or an unreadable manifest.
 pub async fn list(repository: &Repository) -> Result<Vec<Manifest>, Error> {
     let listed = read_all(repository).await?;
     match listed.damaged.into_iter().next() {
@@ -260,10 +264,10 @@ pub async fn list(repository: &Repository) -> Result<Vec<Manifest>, Error> {
     }
 }
 
-/// One backup; none when it is still being written, was given up or pruned.
+/// Reads one manifest. Returns `None` if the backup is in progress, was aborted or was pruned.
 ///
 /// # Errors
-/// The store; a manifest that cannot be read.
+/// Fails on a store error or an unreadable manifest.
 pub async fn read(
     repository: &Repository,
     database: u64,
@@ -274,46 +278,46 @@ pub async fn read(
     text.map(|text| parse(&name, &text)).transpose()
 }
 
-/// Brings one of a backup's files back.
+/// Downloads one file of a backup.
 ///
 /// # Errors
-/// The store, damage, the file; there is none of this name.
+/// Fails on a store or file error, a hash mismatch, or if the backup has no such file.
 pub async fn fetch(
     repository: &Repository,
     backup: &Manifest,
     name: &str,
     to: &std::path::Path,
 ) -> Result<(), Error> {
-    let Some(file) = backup.files.iter().find(|it| it.name == name) else {
+    let Some(file) = backup.files.iter().find(|file| file.name == name) else {
         return Err(Error::Refused(format!(
             "backup {} has no {name}",
             backup.id
         )));
     };
     let to = to.to_owned();
-    let took = streams::read_file(repository, backup, file, move |content| {
-        let made = std::fs::File::create(&to);
-        let copied = made.and_then(|mut file| std::io::copy(content, &mut file));
+    let download = streams::read_file(repository, backup, file, move |content| {
+        let created = std::fs::File::create(&to);
+        let copied = created.and_then(|mut file| std::io::copy(content, &mut file));
         copied.map(drop).map_err(|source| Error::File {
             verb: "write",
             path: to.clone(),
             source,
         })
     });
-    took.await
+    download.await
 }
 
 fn parse(name: &str, text: &[u8]) -> Result<Manifest, Error> {
-    let bad = |why: String| Error::BadManifest {
+    let invalid = |reason: String| Error::BadManifest {
         name: name.to_owned(),
-        why,
+        reason,
     };
     let manifest: Manifest =
-        serde_json::from_slice(text).map_err(|error| bad(error.to_string()))?;
+        serde_json::from_slice(text).map_err(|error| invalid(error.to_string()))?;
     match manifest.format {
         FORMAT | BLOCKS_FORMAT => Ok(manifest),
-        other => Err(bad(format!(
-            "format {other}; this version knows {FORMAT} and {BLOCKS_FORMAT}"
+        other => Err(invalid(format!(
+            "unsupported format {other}; this version supports {FORMAT} and {BLOCKS_FORMAT}"
         ))),
     }
 }

@@ -1,4 +1,5 @@
-//! What `clusterd-backup rebuild` is told when the copy is to be a member's data.
+//! The arguments of `clusterd-backup rebuild` for a restore that replaces a member's data
+//! directory.
 
 use std::path::{Path, PathBuf};
 
@@ -6,22 +7,25 @@ use clap::Args;
 use cluster_backup::tablespaces::{self, Own};
 use cluster_core::model::tablespace::read_mapping;
 
-/// It becomes a member's data: tablespaces come to where they lay. Else they are below `--into`.
+/// With these arguments, tablespaces are restored to their original locations. Otherwise they go
+/// below `--into`.
 #[derive(Args)]
 pub struct MemberFlags {
-    /// The member's data directory. What it has where tablespaces come to stays.
+    /// Name the member's data directory that the restore will replace. Its tablespace files are
+    /// left in place.
     #[arg(long, value_name = "DIR", requires = "within")]
     pub replaces: Option<PathBuf>,
-    /// Under this word they lie within their directories until the member takes them.
+    /// Stage each tablespace in a subdirectory with this label until the member switches to the
+    /// restore.
     #[arg(long, value_name = "WORD", requires = "replaces")]
     within: Option<String>,
-    /// Another directory for one.
+    /// Restore a tablespace to another directory.
     #[arg(long, value_name = "THEIRS=OURS", value_parser = read_mapping, requires = "replaces")]
     tablespace_mapping: Vec<(PathBuf, PathBuf)>,
 }
 
 impl MemberFlags {
-    /// Where its tablespaces come to; none: it is for itself.
+    /// The member's tablespace layout, or `None` for a standalone restore.
     pub fn own(&self) -> Option<Own> {
         Some(Own {
             word: self.within.clone()?,
@@ -30,19 +34,21 @@ impl MemberFlags {
         })
     }
 
-    /// Whether the data directory whose place it takes has tablespaces, which recovery must not write into.
+    /// Whether the data directory to be replaced has tablespaces, which recovery must not write
+    /// into.
     pub fn is_beside_tablespaces(&self, into: &Path) -> bool {
-        let replaced = self.replaces.as_deref().filter(|it| *it != into);
-        replaced.is_some_and(|it| !tablespaces::linked(it).is_empty())
+        let replaced = self.replaces.as_deref().filter(|dir| *dir != into);
+        replaced.is_some_and(|dir| !tablespaces::linked(dir).is_empty())
     }
 
-    /// Where recovery has to create a tablespace that the backup does not know, when it ended because of that and may: on a host
-    /// without data nobody else's is there.
-    pub fn may_create(&self, into: &Path, place: PathBuf) -> Option<PathBuf> {
-        if self.replaces.as_deref() != Some(into) || tablespaces::cannot_take(&place).is_some() {
+    /// Creates the directory of a tablespace that is newer than the backup, after recovery failed
+    /// for lack of it. This is allowed only on a host without a data directory, where it cannot
+    /// belong to another server.
+    pub fn may_create(&self, into: &Path, location: PathBuf) -> Option<PathBuf> {
+        if self.replaces.as_deref() != Some(into) || tablespaces::cannot_take(&location).is_some() {
             return None;
         }
-        std::fs::create_dir_all(&place).ok()?;
-        Some(place)
+        std::fs::create_dir_all(&location).ok()?;
+        Some(location)
     }
 }

@@ -1,30 +1,30 @@
-//! Where everything lies in a repository, and which names PostgreSQL may hand over.
+//! Object names in a repository, and validation of WAL file names.
 //!
-//! `<database>/wal/<timeline>/<file>/<epoch>-<hash>.zst` and `<database>/backup/<id>/…`. The epoch and
-//! the hash in the name make "is there already" under the same name a success, and a second content
-//! visible [hazards C11 D14 K3].
+//! WAL is stored as `<database>/wal/<timeline>/<file>/<epoch>-<hash>.zst`, and backups as
+//! `<database>/backup/<id>/…`. Because the name includes the epoch and the hash, "already exists"
+//! means success, and conflicting content appears as a second object.
 //!
-//! What is encrypted ends `.<data key>.zst.age` instead of `.zst`, with the public half of its data key; the
-//! private half is `<database>/keys/<data key>/<reader>.age`, once for each public key that opens it. So a
-//! reader goes from an object's name to its key without listing anything.
+//! An encrypted object ends in `.<data key>.zst.age` instead of `.zst`, where `<data key>` is the
+//! public key. The private key is stored as `<database>/keys/<data key>/<reader>.age`, once for
+//! each recipient, so a reader finds an object's key without a listing.
 
 use cluster_core::model::Epoch;
 
 use crate::Error;
 
-/// How many digits of the hash a name carries. 64 bits tell contents apart; the whole content is
-/// checked again when it is read.
+/// The number of hash digits in a name. 64 bits distinguish contents, and the content is hashed
+/// again when it is read.
 const DIGITS: usize = 16;
 
-/// A name that PostgreSQL's archiver hands over, or recovery asks for.
+/// The name of a file that PostgreSQL archives or restores.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WalName(String);
 
 impl WalName {
-    /// A segment (also `.partial`), a timeline history file or a backup history file.
+    /// Accepts a segment (also `.partial`), a timeline history file or a backup history file.
     ///
     /// # Errors
-    /// Anything else; a name must not lead out of its folder.
+    /// Rejects any other name, so that a name cannot escape its directory.
     pub fn parse(text: &str) -> Result<WalName, Error> {
         let is_hex = |part: &str, length: usize| {
             part.len() == length
@@ -33,7 +33,7 @@ impl WalName {
                     .all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'))
         };
         let mut parts = text.split('.');
-        let is_good = match (parts.next(), parts.next(), parts.next(), parts.next()) {
+        let is_valid = match (parts.next(), parts.next(), parts.next(), parts.next()) {
             (Some(timeline), Some("history"), None, None) => is_hex(timeline, 8),
             (Some(segment), None | Some("partial"), None, None) => is_hex(segment, 24),
             (Some(segment), Some(offset), Some("backup"), None) => {
@@ -41,33 +41,33 @@ impl WalName {
             }
             _ => false,
         };
-        match is_good {
+        match is_valid {
             true => Ok(WalName(text.to_owned())),
             false => Err(Error::BadName(text.to_owned())),
         }
     }
 
-    /// As PostgreSQL writes it.
+    /// The file name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether it is a whole segment.
+    /// Whether this names a complete segment.
     pub fn is_segment(&self) -> bool {
         self.0.len() == 24
     }
 
-    /// The folder of everything ever stored under this name.
+    /// The prefix of every object stored for this file.
     pub fn folder(&self, database: u64) -> String {
         format!("{database}/wal/{}/{}", &self.0[..8], self.0)
     }
 
-    /// The folder of its pieces, which are sent before it is whole.
+    /// The prefix of the chunks that are uploaded before the segment is complete.
     pub fn pieces(&self, database: u64) -> String {
         format!("{}/{}/{}", stream(database), &self.0[..8], self.0)
     }
 
-    /// The object of one content.
+    /// The object name for the given epoch and content hash.
     pub fn object(&self, database: u64, epoch: Epoch, hash: &str) -> String {
         format!(
             "{}/{:08}-{}.zst",
@@ -78,17 +78,17 @@ impl WalName {
     }
 }
 
-/// A piece of a file of a backup, from 0; sorts by its place.
+/// The name of a chunk of a backup file. Chunks are numbered from 0 and sort in order.
 pub fn piece(file: &str, number: u64) -> String {
     format!("{file}.{number:04}")
 }
 
-/// As much of a hash as a name carries.
+/// Truncates a hash to the length used in names.
 pub fn short(hash: &str) -> &str {
     &hash[..DIGITS.min(hash.len())]
 }
 
-/// The hash in the name of an object of WAL.
+/// The hash in the name of a WAL object.
 pub fn hash_of(object: &str) -> Option<&str> {
     let file = object.rsplit('/').next()?;
     let (_, rest) = file.split_once('-')?;
@@ -104,13 +104,13 @@ pub fn hash_of(object: &str) -> Option<&str> {
 const PLAIN: &str = ".zst";
 const SEALED: &str = ".zst.age";
 
-/// The name of an object that is encrypted to a data key, from the name it has without.
+/// Converts an unencrypted object name to the name of the object encrypted to a data key.
 pub fn sealed(plain: &str, data: &str) -> String {
     let stem = plain.strip_suffix(PLAIN).unwrap_or(plain);
     format!("{stem}.{data}{SEALED}")
 }
 
-/// The data key of an encrypted object; none of one that is not encrypted.
+/// The data key of an object, or `None` if it is not encrypted.
 pub fn data_key(object: &str) -> Option<&str> {
     let (_, key) = object.strip_suffix(SEALED)?.rsplit_once('.')?;
     key.starts_with("age1").then_some(key)
@@ -121,50 +121,51 @@ pub fn database_of(object: &str) -> Option<u64> {
     object.split('/').next()?.parse().ok()
 }
 
-/// The folder of all data keys of a database; in it one folder a key.
+/// The prefix of a database's data keys, with one directory per key.
 pub fn keys(database: u64) -> String {
     format!("{database}/keys")
 }
 
-/// The folder of one data key.
+/// The prefix of one data key.
 pub fn wrapped_keys(database: u64, data: &str) -> String {
     format!("{database}/keys/{data}")
 }
 
-/// The private half of a data key, for one reader.
+/// The object with the private half of a data key, encrypted for one reader.
 pub fn wrapped_key(database: u64, data: &str, reader: &str) -> String {
     format!("{database}/keys/{data}/{reader}.age")
 }
 
-/// Whom a stored data key is for.
+/// The recipient of a stored data key.
 pub fn reader_of(object: &str) -> Option<&str> {
     object.rsplit('/').next()?.strip_suffix(".age")
 }
 
-/// How a hash in a name begins that is not ours, and so no hexadecimal digit: whoever stored the object checks it.
+/// The first character, not a hexadecimal digit, of a hash that the storing tool (pgBackRest)
+/// verifies itself.
 pub const CHECKED_ELSEWHERE: char = 'x';
 
-/// Whether a whole hash begins with the one in a name.
-pub fn agrees(whole: &str, in_name: &str) -> bool {
-    !in_name.is_empty() && (whole.starts_with(in_name) || in_name.starts_with(CHECKED_ELSEWHERE))
+/// Whether a full hash matches the truncated one in an object name.
+pub fn agrees(full_hash: &str, in_name: &str) -> bool {
+    !in_name.is_empty() && (full_hash.starts_with(in_name) || in_name.starts_with(CHECKED_ELSEWHERE))
 }
 
-/// The folder of all archived WAL of a database; in it one folder a timeline.
+/// The prefix of a database's archived WAL, with one directory per timeline.
 pub fn wal(database: u64) -> String {
     format!("{database}/wal")
 }
 
-/// The folder of everything that was sent before its segment was whole; in it one folder a timeline.
+/// The prefix of a database's partial WAL chunks, with one directory per timeline.
 pub fn stream(database: u64) -> String {
     format!("{database}/stream")
 }
 
-/// The folder of all backups of a database.
+/// The prefix of a database's backups.
 pub fn backups(database: u64) -> String {
     format!("{database}/backup")
 }
 
-/// An object of a backup.
+/// The object name of a backup file.
 pub fn of_backup(database: u64, id: &str, file: &str) -> String {
     format!("{database}/backup/{id}/{file}")
 }
@@ -191,7 +192,7 @@ pub fn is_stray(object: &str) -> bool {
     }
 }
 
-/// The manifest of a backup.
+/// The file name of a backup's manifest.
 pub const MANIFEST: &str = "manifest.json";
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What a restore will do: from which backup, up to where, along which timeline. Nothing is touched.
+//! Plans a restore: the backup, the timeline and the directories. Changes nothing.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,65 +12,65 @@ use crate::tablespaces::{self, Homes, Places};
 use crate::target::{self, Route, Target};
 use crate::{Error, Repository, chain, room};
 
-/// What is to be done; nothing was touched yet.
+/// A restore that is ready to run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The backup, the timeline and the target.
     pub route: Route,
-    /// What it builds on, the full one first; and the program that makes one of them.
+    /// The backup's ancestors, starting with the full backup.
     pub builds_on: Vec<Manifest>,
-    /// `pg_combinebackup`; none where it is not needed.
+    /// The path of `pg_combinebackup`, if it is needed.
     pub combine: Option<PathBuf>,
-    /// Where to.
+    /// The destination data directory.
     pub into: PathBuf,
-    /// Where its tablespaces come to.
+    /// The destination of each tablespace.
     pub tablespaces: Places,
-    /// How much the backup unpacks to. Unit: bytes.
+    /// The disk space that unpacking needs, in bytes.
     pub bytes: u64,
     /// Why other backups and timelines are not used.
     pub passed_over: Vec<String>,
 }
 
-/// What is asked for.
+/// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct Wanted<'a> {
-    /// Up to where.
+    /// The recovery target.
     pub target: Target,
-    /// Backups of this database alone; none: the repository must hold only one.
+    /// The system identifier. If `None`, the repository must contain only one database.
     pub database: Option<u64>,
-    /// From this backup; else from the newest that was complete before the target.
+    /// The backup ID. Defaults to the newest backup that ended before the target.
     pub backup: Option<&'a str>,
-    /// Where to.
+    /// The destination data directory.
     pub into: &'a Path,
     /// Follow this timeline instead of the one that the target implies.
     pub timeline: Option<TimelineId>,
     /// The directory of `pg_combinebackup`.
     pub bin_dir: Option<&'a Path>,
-    /// Where its tablespaces come to.
+    /// Where to restore tablespaces.
     pub homes: Homes<'a>,
 }
 
-/// Chooses the backup and checks the target and the place.
+/// Chooses the backup, and validates the target and the destination.
 ///
 /// # Errors
-/// [`Error::Refused`] with what would do.
-pub async fn plan(repository: &Repository, asked: Wanted<'_>) -> Result<Plan, Error> {
-    let (listed, route) = choose(repository, &asked).await?;
+/// Returns [`Error::Refused`] with the reason and, where possible, a remedy.
+pub async fn plan(repository: &Repository, request: Wanted<'_>) -> Result<Plan, Error> {
+    let (listed, route) = choose(repository, &request).await?;
     let chosen = &route.backup;
-    let (builds_on, combine, bytes) = parts(&listed, chosen, asked.bin_dir)?;
+    let (builds_on, combine, bytes) = parts(&listed, chosen, request.bin_dir)?;
     for backup in builds_on.iter().chain([chosen]) {
         if let Some(key) = &backup.key {
             // Fail before anything is written.
             repository.open_key(backup.database, key).await?;
         }
     }
-    require_empty(asked.into)?;
-    let tablespaces = tablespaces::places(repository, chosen, asked.into, asked.homes).await?;
+    require_empty(request.into)?;
+    let tablespaces = tablespaces::places(repository, chosen, request.into, request.homes).await?;
     let all = builds_on
         .iter()
         .filter(|_| combine.is_some())
         .chain([chosen]);
-    require_room(asked.into, bytes, all, &tablespaces)?;
+    require_room(request.into, bytes, all, &tablespaces)?;
     let damaged = listed.damaged.iter().map(|error| archive::chain(error));
     let passed_over = damaged.chain(route.alternatives.clone()).collect();
     Ok(Plan {
@@ -78,39 +78,39 @@ pub async fn plan(repository: &Repository, asked: Wanted<'_>) -> Result<Plan, Er
         route,
         builds_on,
         combine,
-        into: asked.into.to_owned(),
+        into: request.into.to_owned(),
         bytes,
         passed_over,
     })
 }
 
 /// Chooses only the backup and the timeline.
-pub async fn route(repository: &Repository, asked: Wanted<'_>) -> Result<Route, Error> {
-    Ok(choose(repository, &asked).await?.1)
+pub async fn route(repository: &Repository, request: Wanted<'_>) -> Result<Route, Error> {
+    Ok(choose(repository, &request).await?.1)
 }
 
-async fn choose(repository: &Repository, asked: &Wanted<'_>) -> Result<(Listed, Route), Error> {
+async fn choose(repository: &Repository, request: &Wanted<'_>) -> Result<(Listed, Route), Error> {
     let mut listed = chain::whole_ones(manifest::read_all(repository).await?);
     let is_wanted = |backup: &Manifest| {
-        asked
+        request
             .database
             .is_none_or(|database| database == backup.database)
     };
     listed.backups.retain(is_wanted);
-    let backups = of_one_database(repository, &listed, asked.backup)?;
-    let is_named = asked.backup.is_some();
+    let backups = of_one_database(repository, &listed, request.backup)?;
+    let is_named = request.backup.is_some();
     let route = target::choose(
         repository,
         backups,
         is_named,
-        asked.target.clone(),
-        asked.timeline,
+        request.target.clone(),
+        request.timeline,
     )
     .await?;
     Ok((listed, route))
 }
 
-/// What a backup builds on, the program that makes one of them, and how much room all of it takes.
+/// Returns the backup's ancestors, `pg_combinebackup` if it is needed, and the required disk space.
 fn parts(
     listed: &Listed,
     chosen: &Manifest,
@@ -118,14 +118,14 @@ fn parts(
 ) -> Result<(Vec<Manifest>, Option<PathBuf>, u64), Error> {
     let needed = chain::of(&listed.backups, chosen)
         .map_err(|missing| Error::Refused(chain::broken(&chosen.id, missing)))?;
-    let files = needed.iter().flat_map(|it| &it.files);
+    let files = needed.iter().flat_map(|backup| &backup.files);
     let bytes: u64 = files.map(|file| file.bytes).sum();
-    let before = needed.iter().filter(|it| it.id != chosen.id);
-    let builds_on: Vec<Manifest> = before.map(|it| (*it).clone()).collect();
+    let before = needed.iter().filter(|backup| backup.id != chosen.id);
+    let builds_on: Vec<Manifest> = before.map(|backup| (*backup).clone()).collect();
     if builds_on.is_empty() || chosen.has_blocks() {
         return Ok((builds_on, None, chosen.restored_bytes()));
     }
-    // The parts, and what is made of them.
+    // The unpacked backups and the combined result exist at the same time.
     Ok((
         builds_on,
         Some(combine_program(chosen, bin_dir)?),
@@ -134,10 +134,11 @@ fn parts(
 }
 
 fn combine_program(backup: &Manifest, bin_dir: Option<&Path>) -> Result<PathBuf, Error> {
-    let program = bin_dir.map(|it| it.join("pg_combinebackup"));
-    program.filter(|it| it.exists()).ok_or_else(|| {
+    let binary = bin_dir.map(|dir| dir.join("pg_combinebackup"));
+    binary.filter(|path| path.exists()).ok_or_else(|| {
         Error::Refused(format!(
-            "backup {} holds only what changed {}: --bin-dir must say where pg_combinebackup of PostgreSQL {} is",
+            "backup {} is incremental ({}): --bin-dir must name the directory with \
+             pg_combinebackup of PostgreSQL {}",
             backup.id,
             backup.kind(),
             backup.major
@@ -145,17 +146,17 @@ fn combine_program(backup: &Manifest, bin_dir: Option<&Path>) -> Result<PathBuf,
     })
 }
 
-/// The backups to choose from, at least one; only the one that is named when one is.
+/// The candidate backups: the named one, or all of the only database. Never empty.
 fn of_one_database(
     repository: &Repository,
     listed: &Listed,
     wanted: Option<&str>,
 ) -> Result<Vec<Manifest>, Error> {
     let damaged = listed.damaged.iter();
-    let damaged: Vec<String> = damaged.map(|it| archive::chain(it)).collect();
-    let refused = |why: String| {
-        let why = [&[why][..], &damaged].concat().join("; ");
-        Err(Error::Refused(why))
+    let damaged: Vec<String> = damaged.map(|error| archive::chain(error)).collect();
+    let refused = |reason: String| {
+        let reason = [&[reason][..], &damaged].concat().join("; ");
+        Err(Error::Refused(reason))
     };
     let backups = &listed.backups;
     if let Some(id) = wanted {
@@ -171,35 +172,37 @@ fn of_one_database(
         0 => refused(format!("there is no backup in {}", repository.place())),
         1 => Ok(backups.clone()),
         _ => refused(format!(
-            "the repository holds backups of several databases ({databases:?}): name a backup"
+            "the repository contains backups of several databases ({}): select \
+             one with --backup", databases.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
         )),
     }
 }
 
-/// Each volume has room for what comes to it. `bytes`: for everything, what is combined there included.
+/// Checks the free space on each destination volume. `bytes` is the total, including the output of
+/// `pg_combinebackup`.
 fn require_room<'a>(
     into: &Path,
     bytes: u64,
     backups: impl Iterator<Item = &'a Manifest>,
     tablespaces: &Places,
 ) -> Result<(), Error> {
-    let elsewhere = |number: &str| tablespaces.get(number).filter(|it| !it.starts_with(into));
+    let elsewhere = |number: &str| tablespaces.get(number).filter(|dir| !dir.starts_with(into));
     let files = backups.flat_map(Manifest::restored_sizes);
     let outside: Vec<(&Path, u64)> = files
         .filter_map(|(name, bytes)| {
-            let place = elsewhere(manifest::tablespace(name)?)?;
-            Some((place.as_path(), bytes))
+            let dir = elsewhere(manifest::tablespace(name)?)?;
+            Some((dir.as_path(), bytes))
         })
         .collect();
     if outside.is_empty() && tablespaces.keys().any(|number| elsewhere(number).is_some()) {
-        // pgBackRest tells only how large all of it is.
+        // pgBackRest reports only the total size.
         return Ok(());
     }
     let own = bytes.saturating_sub(outside.iter().map(|(_, bytes)| bytes).sum());
-    let short = room::missing(outside.into_iter().chain([(into, own)]));
-    match short.is_empty() {
+    let shortfalls = room::missing(outside.into_iter().chain([(into, own)]));
+    match shortfalls.is_empty() {
         true => Ok(()),
-        false => Err(Error::Refused(short.join("; "))),
+        false => Err(Error::Refused(shortfalls.join("; "))),
     }
 }
 
@@ -208,20 +211,20 @@ fn require_empty(into: &Path) -> Result<(), Error> {
         Ok(mut entries) => match entries.find(crate::folders::is_content) {
             None => Ok(()),
             Some(_) => Err(Error::Refused(format!(
-                "{} is not empty: nothing is restored over something else",
+                "could not restore into {}: the directory is not empty",
                 into.display()
             ))),
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(source) => Err(Error::File {
-            verb: "look into",
+            verb: "read directory",
             path: into.to_owned(),
             source,
         }),
     }
 }
 
-/// A moment as people write it.
+/// Formats Unix milliseconds as an RFC 3339 timestamp.
 pub fn moment(unix_ms: i64) -> String {
     Timestamp::from_millisecond(unix_ms).map_or_else(|_| unix_ms.to_string(), |at| at.to_string())
 }
@@ -271,8 +274,8 @@ mod tests {
         }
     }
 
-    async fn filled(place: &Path) -> Repository {
-        let repository = Repository::open(&place.display().to_string()).expect("a directory");
+    async fn filled(dir: &Path) -> Repository {
+        let repository = Repository::open(&dir.display().to_string()).expect("a directory");
         for manifest in [
             backup("a", 1000, 1_700_000_000_000),
             backup("b", 2000, 1_700_001_000_000),
@@ -286,9 +289,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_newest_backup_before_the_target_is_taken() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = filled(place.path()).await;
-        let into = place.path().join("new");
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        let into = dir.path().join("new");
         let at = |unix| Target::Time(Timestamp::from_second(unix).expect("a moment"));
         for (target, chosen) in [
             (Target::Latest, "b"),
@@ -304,38 +307,38 @@ mod tests {
 
     #[tokio::test]
     async fn what_cannot_be_done_is_refused_before_anything_is_touched() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = filled(place.path()).await;
-        let into = place.path().join("new");
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        let into = dir.path().join("new");
         let at = |unix| Target::Time(Timestamp::from_second(unix).expect("a moment"));
-        let why = async |target, wanted, into: &Path| {
+        let reason = async |target, wanted, into: &Path| {
             let refused = plan(&repository, asked(target, wanted, into)).await;
             refused.expect_err("refused").to_string()
         };
         assert!(
-            why(at(1_600_000_000), None, &into)
+            reason(at(1_600_000_000), None, &into)
                 .await
                 .contains("first recoverable")
         );
         assert!(
-            why(at(1_700_000_500), Some("b"), &into)
+            reason(at(1_700_000_500), Some("b"), &into)
                 .await
                 .contains("after the target")
         );
         assert!(
-            why(at(32_503_680_000), None, &into)
+            reason(at(32_503_680_000), None, &into)
                 .await
                 .contains("future")
         );
         assert!(
-            why(Target::Latest, Some("c"), &into)
+            reason(Target::Latest, Some("c"), &into)
                 .await
                 .contains("no backup named c")
         );
         assert!(!into.exists());
         std::fs::create_dir(&into).expect("made");
         std::fs::write(into.join("PG_VERSION"), "15").expect("written");
-        assert!(why(Target::Latest, None, &into).await.contains("not empty"));
+        assert!(reason(Target::Latest, None, &into).await.contains("not empty"));
         let empty = tempfile::tempdir().expect("a directory");
         let nothing = Repository::open(&empty.path().display().to_string()).expect("opens");
         let refused = plan(
@@ -351,21 +354,21 @@ mod tests {
         );
     }
 
-    /// The number of a Grant that never led to a promotion leaves a gap, and other members may have stored
-    /// a placeholder under it.
+    /// A grant that never led to a promotion leaves an unused timeline ID, for which other members
+    /// may have archived a placeholder.
     #[tokio::test]
     async fn the_newest_timeline_is_found_beyond_numbers_that_nobody_used() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = filled(place.path()).await;
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
         let store = async |timeline: u32, text: &str| {
-            let file = place.path().join("history");
+            let file = dir.path().join("history");
             std::fs::write(&file, text).expect("written");
             let name = WalName::parse(&TimelineId(timeline).history_file()).expect("a name");
             let stored = wal::push(&repository, 7, Epoch(9), &name, &file).await;
             stored.expect("stored");
         };
         let newest = async || {
-            let into = place.path().join("new");
+            let into = dir.path().join("new");
             let found = plan(&repository, asked(Target::Latest, None, &into)).await;
             found.expect("a plan").route.timeline
         };
@@ -374,15 +377,15 @@ mod tests {
         store(4, "1\t0/0\tnobody used it\n").await;
         store(5, "1\t0/100\tno\n2\t0/900\tno\n").await;
         assert_eq!(newest().await, TimelineId(5));
-        // It left timeline 2 before the backups were consistent: another line.
+        // Timeline 6 forked from timeline 2 before either backup was consistent.
         store(6, "1\t0/100\tno\n2\t0/10\tno\n").await;
         store(7, "1\t0/0\tnobody used it\n").await;
-        let into = place.path().join("new");
+        let into = dir.path().join("new");
         let left = plan(&repository, asked(Target::Latest, None, &into)).await;
-        let why = left.expect_err("refused").to_string();
+        let reason = left.expect_err("refused").to_string();
         assert!(
-            why.contains("leads to timeline 6") && why.contains("(the newest is b)"),
-            "{why}"
+            reason.contains("leads to timeline 6") && reason.contains("(the newest is b)"),
+            "{reason}"
         );
         let named = plan(&repository, asked(Target::Latest, Some("b"), &into)).await;
         assert_eq!(named.expect("a plan").route.timeline, TimelineId(5));
@@ -390,15 +393,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_backup_of_a_line_that_was_left_is_not_chosen() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = filled(place.path()).await;
-        // Timeline 3 left timeline 2 between the two backups.
-        let file = place.path().join("history");
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
+        // Timeline 3 forked from timeline 2 between the two backups.
+        let file = dir.path().join("history");
         std::fs::write(&file, "2\t0/500\tno\n").expect("written");
         let name = WalName::parse(&TimelineId(3).history_file()).expect("a name");
         let stored = wal::push(&repository, 7, Epoch(9), &name, &file).await;
         stored.expect("stored");
-        let into = place.path().join("new");
+        let into = dir.path().join("new");
         let found = plan(&repository, asked(Target::Latest, None, &into)).await;
         let found = found.expect("a plan");
         assert_eq!(
@@ -409,11 +412,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_manifest_keeps_nobody_from_the_other_backups() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = filled(place.path()).await;
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = filled(dir.path()).await;
         let name = names::of_backup(7, "b", names::MANIFEST);
-        std::fs::write(place.path().join(name), "{").expect("damaged");
-        let into = place.path().join("new");
+        std::fs::write(dir.path().join(name), "{").expect("damaged");
+        let into = dir.path().join("new");
         let found = plan(&repository, asked(Target::Latest, None, &into)).await;
         let found = found.expect("a plan");
         assert_eq!(found.route.backup.id, "a");
@@ -423,10 +426,10 @@ mod tests {
             found.passed_over
         );
         let named = plan(&repository, asked(Target::Latest, Some("b"), &into)).await;
-        let why = named.expect_err("refused").to_string();
+        let reason = named.expect_err("refused").to_string();
         assert!(
-            why.contains("no backup named b") && why.contains("cannot be read"),
-            "{why}"
+            reason.contains("no backup named b") && reason.contains("could not parse"),
+            "{reason}"
         );
     }
 }

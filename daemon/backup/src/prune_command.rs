@@ -1,13 +1,13 @@
-//! `clusterd-backup prune`, `pin` and `unpin`.
+//! `clusterd-backup prune`: applies a retention policy.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
-use cluster_backup::holds::{self, Pin, now_unix_ms};
+use cluster_backup::holds::{Pin, now_unix_ms};
 use cluster_backup::pgbackrest::Stanza;
 use cluster_backup::retention::{self, Plan, Policy, Stock};
-use cluster_backup::{Repository, manifest, prune};
+use cluster_backup::{Repository, prune};
 
 use crate::{Place, Unlock, who};
 
@@ -17,41 +17,25 @@ pub struct Flags {
     repository: Place,
     #[command(flatten)]
     unlock: Unlock,
-    /// Any moment this far back stays restorable ("7d", "36h").
+    /// Keep point-in-time recovery possible this far back ("7d", "36h").
     #[arg(long, value_parser = who::duration)]
     keep_window: Duration,
-    /// Backups and WAL of this database (its system identifier) alone.
+    /// Prune only the database with this system identifier.
     #[arg(long)]
     database: Option<u64>,
-    /// So many backups stay, however old.
+    /// Keep at least this many backups, regardless of age.
     #[arg(long, default_value = "2")]
     keep_at_least: usize,
-    /// These stay, too, this time; see `pin` for longer.
+    /// Also keep this backup, in this run only. Use `pin` to keep it permanently.
     #[arg(long)]
     pin: Vec<String>,
-    /// Print what would go; touch nothing (also what happens without --yes).
+    /// Print what would be deleted, and change nothing (the default without --yes).
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Delete.
+    /// Delete the objects.
     #[arg(long)]
     yes: bool,
-    /// Who asked for it; without it the user that runs this.
-    #[arg(long)]
-    by: Option<String>,
-}
-
-#[derive(Args)]
-pub struct PinFlags {
-    #[command(flatten)]
-    repository: Place,
-    #[command(flatten)]
-    unlock: Unlock,
-    /// The backup.
-    id: String,
-    /// Why, for those who find it later.
-    #[arg(long)]
-    why: String,
-    /// Who; without it the user that runs this.
+    /// Record this name as the requester. Defaults to the current user.
     #[arg(long)]
     by: Option<String>,
 }
@@ -64,135 +48,105 @@ pub async fn prune(flags: &Flags) -> Result<()> {
     }
     ensure!(
         flags.keep_at_least > 0,
-        "--keep-at-least 0 would keep nothing"
+        "--keep-at-least must be at least 1"
     );
     let policy = Policy {
         window_ms: i64::try_from(flags.keep_window.as_millis())?,
         at_least: flags.keep_at_least,
     };
     let by = flags.by.clone().unwrap_or_else(who::user);
-    // All of it is planned before anything goes.
+    // Plan every database before deleting anything.
     let mut plans = Vec::new();
     let mut databases = databases(&repository).await?;
-    databases.retain(|database| flags.database.is_none_or(|own| own == *database));
+    databases.retain(|database| flags.database.is_none_or(|selected| selected == *database));
     for database in databases {
-        let mut stock = prune::stock(&repository, database).await?;
+        let mut inventory = prune::stock(&repository, database).await?;
         let now = now_unix_ms();
-        stock.pins.extend(flags.pin.iter().map(|id| Pin {
+        inventory.pins.extend(flags.pin.iter().map(|id| Pin {
             backup: id.clone(),
             why: "--pin".to_owned(),
             by: by.clone(),
             at_unix_ms: now,
         }));
-        let plan = retention::plan(&stock, policy, now)?;
-        tell(database, &stock, &plan);
-        plans.push((database, stock, plan, now));
+        let plan = retention::plan(&inventory, policy, now)?;
+        tell(database, &inventory, &plan);
+        plans.push((database, inventory, plan, now));
     }
     let known = |id: &String| {
-        let mut backups = plans.iter().flat_map(|(_, stock, _, _)| &stock.backups);
-        backups.any(|it| it.id == *id)
+        let mut backups = plans.iter().flat_map(|(_, inventory, _, _)| &inventory.backups);
+        backups.any(|backup| backup.id == *id)
     };
     if let Some(id) = flags.pin.iter().find(|id| !known(id)) {
-        bail!("--pin {id}: there is no backup of this name; nothing was touched");
+        bail!("--pin {id}: there is no backup with this ID; nothing was changed");
     }
     if !flags.yes {
-        println!("Dry run: nothing was touched; --yes does it.");
+        println!("Dry run: nothing was changed. Use --yes to delete.");
         return Ok(());
     }
-    for (database, stock, plan, now) in plans {
+    for (database, inventory, plan, now) in plans {
         if plan.is_empty() {
             continue;
         }
         let by = format!("{by} on {}", who::host());
-        let record = prune::record(&stock, &plan, policy, by, now);
-        let deleted = prune::perform(&repository, database, &stock, &plan, record).await?;
+        let record = prune::record(&inventory, &plan, policy, by, now);
+        let deleted = prune::perform(&repository, database, &inventory, &plan, record).await?;
         println!("Deleted {deleted} objects of database {database}.");
     }
     Ok(())
 }
 
-/// pgBackRest knows what its own backups need.
+/// Delegates to pgBackRest, which tracks the dependencies of its own backups.
 async fn expire(flags: &Flags, stanza: &Stanza) -> Result<()> {
-    ensure!(flags.pin.is_empty(), "pgBackRest pins nothing");
+    ensure!(flags.pin.is_empty(), "--pin is not supported with pgBackRest");
     let days = flags.keep_window.as_secs().div_ceil(24 * 3600);
     if !flags.yes {
         println!(
-            "Dry run: nothing was touched; --yes lets pgBackRest expire what is older than {days} days."
+            "Dry run: nothing was changed. Use --yes to have pgBackRest expire backups older \
+             than {days} days."
         );
         return Ok(());
     }
     stanza.expire(days).await?;
-    println!("Deleted by pgBackRest: what is older than {days} days.");
+    println!("Deleted by pgBackRest: backups older than {days} days.");
     Ok(())
 }
 
-fn tell(database: u64, stock: &Stock, plan: &Plan) {
+fn tell(database: u64, inventory: &Stock, plan: &Plan) {
     println!("Database {database}:");
-    for (id, why) in &plan.keep {
-        println!("  stays  {id}  ({})", why.join("; "));
+    for (id, reasons) in &plan.keep {
+        println!("  keep    {id}  ({})", reasons.join("; "));
     }
     for id in &plan.backups {
-        println!("  goes   {id}");
+        println!("  delete  {id}");
     }
     for id in &plan.parts {
-        println!("  goes   {id}  (parts of a backup that was given up)");
+        println!("  delete  {id}  (files of an aborted backup)");
     }
     for (timeline, first, last, count) in prune::ranges(&plan.wal) {
         let (first, last) = (first.as_str(), last.as_str());
-        println!("  goes   {count} files of WAL of timeline {timeline}, {first} to {last}");
+        println!("  delete  {count} WAL files of timeline {timeline}, {first} to {last}");
     }
     if !plan.pieces.is_empty() {
         println!(
-            "  goes   {} pieces of segments that are archived or go",
+            "  delete  {} partial WAL chunks of archived or deleted segments",
             plan.pieces.len()
         );
     }
     if !plan.keys.is_empty() {
         println!(
-            "  goes   {} data keys of backups that go or are gone",
+            "  delete  {} data keys of deleted backups",
             plan.keys.len()
         );
     }
-    println!("  stays  {} files of WAL", plan.wal_kept);
-    for pin in &stock.pins {
-        if !stock.backups.iter().any(|it| it.id == pin.backup) {
-            println!("  note   {} is pinned and not there", pin.backup);
+    println!("  keep    {} WAL files", plan.wal_kept);
+    for pin in &inventory.pins {
+        if !inventory.backups.iter().any(|backup| backup.id == pin.backup) {
+            println!("  note    pinned backup {} does not exist", pin.backup);
         }
     }
 }
 
 async fn databases(repository: &Repository) -> Result<Vec<u64>> {
     let folders = repository.folders("").await?;
-    Ok(folders.iter().filter_map(|it| it.parse().ok()).collect())
-}
-
-/// Pins a backup.
-pub async fn pin(flags: &PinFlags) -> Result<()> {
-    let repository = flags.repository.open(&flags.unlock).await?;
-    let backups = manifest::list(&repository).await?;
-    let backup = backups.iter().find(|it| it.id == flags.id);
-    let backup = backup.with_context(|| format!("there is no backup named {}", flags.id))?;
-    let pin = Pin {
-        backup: flags.id.clone(),
-        why: flags.why.clone(),
-        by: flags.by.clone().unwrap_or_else(who::user),
-        at_unix_ms: now_unix_ms(),
-    };
-    holds::pin(&repository, backup.database, &pin).await?;
-    println!("{} stays until it is unpinned.", flags.id);
-    Ok(())
-}
-
-/// Takes the pin away.
-pub async fn unpin(place: &Place, id: &str) -> Result<()> {
-    let repository = place.open(&Unlock { identity: None }).await?;
-    for database in databases(&repository).await? {
-        let pins = holds::pins(&repository, database).await?;
-        if pins.iter().any(|it| it.backup == id) {
-            holds::unpin(&repository, database, id).await?;
-            println!("{id} is not pinned any more.");
-            return Ok(());
-        }
-    }
-    bail!("{id} is not pinned")
+    Ok(folders.iter().filter_map(|name| name.parse().ok()).collect())
 }

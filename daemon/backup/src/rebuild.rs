@@ -1,7 +1,8 @@
-//! `clusterd-backup rebuild`: a data directory for a member of the cluster, from a backup and the archive, that ends
-//! exactly at the target. Whatever starts it later ends there, too, and takes no write before it is promoted.
+//! `clusterd-backup rebuild`: restores a member's data directory so that its WAL ends exactly at
+//! the target. Any later start also ends there, and accepts no writes until it is promoted.
 //!
-//! The server never leaves recovery, and shuts down at the target. An interrupted recovery is resumed.
+//! The server never leaves recovery, and shuts down at the target. An interrupted recovery is
+//! resumed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,7 +28,7 @@ use crate::{Place, TargetFlags, Unlock, who};
 /// How often progress is reported, and the archive is checked for a target that it does not have yet.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// In a data directory whose backup is unpacked and whose recovery is not over.
+/// The state file, present from when the backup is unpacked until recovery ends.
 const BEGUN: &str = "clusterd-rebuild.json";
 
 #[derive(Args)]
@@ -36,27 +37,28 @@ pub struct Flags {
     pub repository: Place,
     #[command(flatten)]
     pub unlock: Unlock,
-    /// System identifier of the database; without it the only one there is.
+    /// Restore the database with this system identifier. Required if the repository has several.
     #[arg(long)]
     database: Option<u64>,
     #[command(flatten)]
     pub target: TargetFlags,
-    /// From this backup; without it the newest that was complete before the target.
+    /// Restore from this backup. Defaults to the newest that ended before the target.
     #[arg(long)]
     backup: Option<String>,
-    /// Where to, absolute. What lies there is removed, unless it is of the same purpose.
+    /// Restore into this absolute path. Existing content is removed unless it has the same
+    /// --purpose.
     #[arg(long)]
     pub into: PathBuf,
-    /// Where PostgreSQL's programs are.
+    /// Use the PostgreSQL binaries in this directory.
     #[arg(long)]
     pub bin_dir: PathBuf,
-    /// What it is for: one that was killed goes on with what it had.
+    /// Label the restore. An interrupted run with the same label is resumed.
     #[arg(long, default_value = "")]
     purpose: String,
-    /// The life of the data directory.
+    /// Record this incarnation number for the data directory.
     #[arg(long, default_value_t = 0)]
     life: u32,
-    /// How long more WAL is waited for at the end of the archive.
+    /// Wait this long for the target to be archived.
     #[arg(long, default_value = "0s", value_parser = who::duration)]
     patience: Duration,
     #[command(flatten)]
@@ -64,15 +66,15 @@ pub struct Flags {
     /// If WAL is missing before the target, stop there.
     #[arg(long)]
     stop_at_gap: bool,
-    /// Only say what would be done.
+    /// Print the plan and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Does not end with its standard input.
+    /// Keep running when standard input is closed.
     #[arg(long)]
     unattended: bool,
 }
 
-/// What is kept while recovery runs.
+/// The state that is needed to resume recovery.
 #[derive(Serialize, Deserialize)]
 pub struct Begun {
     purpose: String,
@@ -81,13 +83,13 @@ pub struct Begun {
     lease: Option<String>,
 }
 
-/// Runs it. Ends when standard input does, or when it is told to.
+/// Runs the restore. Aborts on SIGINT or SIGTERM, or when standard input is closed.
 pub async fn rebuild(flags: &Flags) -> Result<()> {
-    ensure!(flags.into.is_absolute(), "--into is not absolute");
+    ensure!(flags.into.is_absolute(), "--into must be an absolute path");
     let repository = flags.repository.open(&flags.unlock).await?;
     let target = crate::target(&flags.target)?;
     if flags.dry_run {
-        // The place itself may hold what an earlier one has left.
+        // The real destination may hold files from an earlier run.
         let into = flags.into.with_extension("planned");
         let plan = plan(flags, &repository, &target, &into).await?;
         let mut planned = planned(&plan);
@@ -104,20 +106,20 @@ pub async fn rebuild(flags: &Flags) -> Result<()> {
     {
         return say(&Said::Done(ready));
     }
-    // What a killed one has left running.
+    // A killed run may have left its server running.
     recovery::stop(&flags.bin_dir, &flags.into, "immediate").await?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let ended = tokio::select! {
-        ended = make(flags, &repository, &target) => ended,
-        _ = interrupt.recv() => Err(anyhow::anyhow!("it was interrupted")),
-        _ = terminate.recv() => Err(anyhow::anyhow!("it was told to end")),
-        () = orphaned(!flags.unattended) => Err(anyhow::anyhow!("whoever started it is gone")),
+    let result = tokio::select! {
+        result = make(flags, &repository, &target) => result,
+        _ = interrupt.recv() => Err(anyhow::anyhow!("the restore was interrupted")),
+        _ = terminate.recv() => Err(anyhow::anyhow!("the restore was terminated")),
+        () = orphaned(!flags.unattended) => Err(anyhow::anyhow!("the restore was aborted because its parent process exited")),
     };
-    if ended.is_err() {
+    if result.is_err() {
         recovery::stop(&flags.bin_dir, &flags.into, "immediate").await?;
     }
-    say(&Said::Done(ended?))
+    say(&Said::Done(result?))
 }
 
 async fn plan(
@@ -126,17 +128,17 @@ async fn plan(
     target: &Target,
     into: &Path,
 ) -> Result<Plan> {
-    let own = flags.member.own();
-    let asked = Wanted {
+    let layout = flags.member.own();
+    let request = Wanted {
         target: target.clone(),
         database: Some(crate::database_of(repository, flags.database).await?),
         backup: flags.backup.as_deref(),
         into,
         timeline: flags.target.timeline,
         bin_dir: Some(&flags.bin_dir),
-        homes: own.as_ref().map_or(Homes::Inside, Homes::Own),
+        homes: layout.as_ref().map_or(Homes::Inside, Homes::Own),
     };
-    Ok(restore::plan(repository, asked).await?)
+    Ok(restore::plan(repository, request).await?)
 }
 
 fn planned(plan: &Plan) -> Planned {
@@ -149,9 +151,9 @@ fn planned(plan: &Plan) -> Planned {
     }
 }
 
-/// One line.
-pub fn say(said: &Said) -> Result<()> {
-    println!("{}", serde_json::to_string(said)?);
+/// Prints one line of JSON for clusterd.
+pub fn say(message: &Said) -> Result<()> {
+    println!("{}", serde_json::to_string(message)?);
     Ok(())
 }
 
@@ -160,33 +162,33 @@ fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {
-    std::fs::write(path, text).with_context(|| format!("write {}", path.display()))
+    std::fs::write(path, text).with_context(|| format!("could not write {}", path.display()))
 }
 
 async fn make(flags: &Flags, repository: &Repository, target: &Target) -> Result<Rebuilt> {
-    let sockets = tempfile::tempdir().context("create a socket directory")?;
-    let begun = match read::<Begun>(&flags.into.join(BEGUN))
-        .filter(|begun| begun.purpose == flags.purpose)
+    let sockets = tempfile::tempdir().context("could not create a socket directory")?;
+    let state = match read::<Begun>(&flags.into.join(BEGUN))
+        .filter(|state| state.purpose == flags.purpose)
     {
-        Some(begun) => begun,
+        Some(state) => state,
         None => unpack(flags, repository, target, sockets.path()).await?,
     };
-    write(&flags.into.join(BEGUN), &serde_json::to_string(&begun)?)?;
+    write(&flags.into.join(BEGUN), &serde_json::to_string(&state)?)?;
     let before = tablespaces::linked(&flags.into);
-    let outcome = replay(flags, begun.prepared, sockets.path()).await;
-    begun.release(repository).await;
+    let outcome = replay(flags, state.prepared, sockets.path()).await;
+    state.release(repository).await;
     // Neither a failed recovery nor the following steps can be resumed.
     std::fs::remove_file(flags.into.join(BEGUN))?;
     outcome?;
     tablespaces::forget_left(&before, &flags.into)?;
-    crate::ahead::discard(&flags.into).context("remove prefetched WAL")?;
-    let Prepared { timeline, stop, .. } = begun.prepared;
+    crate::ahead::discard(&flags.into).context("could not remove prefetched WAL")?;
+    let Prepared { timeline, stop, .. } = state.prepared;
     let timeline = settle::end_at(&flags.into, timeline, stop.end)?;
     config::hand_over(&flags.into)?;
     let ready = Rebuilt {
-        purpose: begun.purpose,
+        purpose: state.purpose,
         life: flags.life,
-        backup: begun.backup,
+        backup: state.backup,
         timeline,
         end: stop.end,
         newest_commit_unix_ms: stop.newest_commit_unix_ms,
@@ -216,12 +218,12 @@ async fn replay(flags: &Flags, prepared: Prepared, sockets: &Path) -> Result<()>
     };
     while let Err(error) = recovery.run(&flags.bin_dir, &mut progress).await {
         let allowed = &mut recovery.confinement.below;
-        let wanted = recovery
+        let missing = recovery
             .log
             .wanted_tablespace()
             .filter(|path| !allowed.contains(path));
         allowed.push(
-            wanted
+            missing
                 .and_then(|path| flags.member.may_create(&flags.into, path))
                 .ok_or(error)?,
         );
@@ -256,7 +258,7 @@ pub async fn unpack(
     sockets: &Path,
 ) -> Result<Begun> {
     tablespaces::forget(&flags.into)?;
-    clear(&flags.into).with_context(|| format!("clear {}", flags.into.display()))?;
+    clear(&flags.into).with_context(|| format!("could not empty {}", flags.into.display()))?;
     let (plan, limit) = await_target(flags, repository, target).await?;
     let (route, backup) = (&plan.route, &plan.route.backup);
     say(&Said::Plan(planned(&plan)))?;

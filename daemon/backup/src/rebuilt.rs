@@ -1,66 +1,66 @@
-//! What `clusterd-backup rebuild` and `sandbox` say, a line of JSON each: clusterd reads it.
+//! The JSON lines that `clusterd-backup rebuild` and `sandbox` print for clusterd.
 
 use cluster_core::model::{Lsn, TimelineId};
 use serde::{Deserialize, Serialize};
 
-/// One line.
+/// One line of output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Said {
-    /// What will be done.
+    /// The restore plan.
     Plan(Planned),
-    /// How far it is, for people.
+    /// A progress message for display.
     Step(String),
-    /// It is there.
+    /// The data directory is ready.
     Done(Rebuilt),
-    /// A copy for itself runs.
+    /// The standalone restore is running.
     Stands(Standing),
 }
 
-/// A copy that runs for itself, at its target.
+/// A standalone restore that is running at its target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Standing {
-    /// Its data directory, where its socket is, too.
+    /// The data directory, which also holds the socket.
     pub folder: String,
-    /// From which backup.
+    /// The ID of the restored backup.
     pub backup: String,
-    /// How far it has replayed.
+    /// The LSN up to which WAL was replayed.
     pub at: Lsn,
-    /// The newest commit that was replayed; none: nothing was after the backup. Unix milliseconds.
+    /// The last replayed commit, in Unix milliseconds. `None` if there was none after the backup.
     pub newest_commit_unix_ms: Option<i64>,
 }
 
-/// From which backup, and along which timeline.
+/// The backup and timeline that a restore uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Planned {
-    /// The backup.
+    /// The backup ID.
     pub backup: String,
-    /// When that was complete. Unix milliseconds.
+    /// The end time of the backup, in Unix milliseconds.
     pub complete_unix_ms: i64,
-    /// Along which timeline recovery goes.
+    /// The timeline that recovery follows.
     pub timeline: TimelineId,
-    /// How much the backup unpacks to. Unit: bytes.
+    /// The unpacked size of the backup, in bytes.
     pub bytes: u64,
     /// Why other backups cannot be used.
     pub passed_over: Vec<String>,
 }
 
-/// A data directory that ends at its target.
+/// A data directory whose WAL ends at the recovery target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rebuilt {
-    /// What it was made for, as it was given.
+    /// The value of `--purpose`.
     pub purpose: String,
-    /// Its life, as it was given.
+    /// The incarnation number, from `--life`.
     pub life: u32,
-    /// From which backup.
+    /// The ID of the restored backup.
     pub backup: String,
     /// The last timeline in its WAL.
     pub timeline: TimelineId,
-    /// Where its WAL ends.
+    /// The LSN at which its WAL ends.
     pub end: Lsn,
-    /// The newest commit that was replayed; none: nothing was after the backup. Unix milliseconds.
+    /// The last replayed commit, in Unix milliseconds. `None` if there was none after the backup.
     pub newest_commit_unix_ms: Option<i64>,
 }

@@ -1,4 +1,4 @@
-//! Unpacks a backup into an empty directory.
+//! Plans a restore and unpacks a backup into an empty directory.
 
 use std::io::{Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,26 +11,26 @@ use crate::tablespaces::{self, Places};
 pub use crate::target::Target;
 use crate::{Error, Repository, blocks, combine, streams};
 
-/// In `pg_wal`: what `fetch --ahead` has brought and recovery has not asked for yet.
+/// The directory in `pg_wal` for the segments that `fetch --ahead` has prefetched.
 pub const AHEAD: &str = "clusterd-ahead";
 
-/// So much of a large file is written at once.
+/// The write size for large files.
 const LARGE_WRITE: usize = 1 << 20;
 
 /// Unpacks the backup. The caller configures recovery.
 ///
 /// # Errors
-/// The store, damage, the files. The directory is left as far as it
-/// came.
+/// Fails on a store or file error, or a hash mismatch. Files that were already written are left in
+/// place.
 pub async fn perform(repository: &Repository, plan: &Plan) -> Result<(), Error> {
     make_private(&plan.into)?;
     crate::folders::remove_lost_and_found(&plan.into)?;
     tablespaces::make(&plan.tablespaces)?;
     match &plan.combine {
         None if plan.route.backup.has_blocks() => {
-            let (backup, places) = (&plan.route.backup, &plan.tablespaces);
-            blocks::assemble(repository, &plan.builds_on, backup, &plan.into, places).await?;
-            sync(&plan.into, places).await?;
+            let (backup, tablespace_dirs) = (&plan.route.backup, &plan.tablespaces);
+            blocks::assemble(repository, &plan.builds_on, backup, &plan.into, tablespace_dirs).await?;
+            sync(&plan.into, tablespace_dirs).await?;
         }
         None => match repository.stanza() {
             Some(stanza) => {
@@ -47,27 +47,27 @@ pub async fn perform(repository: &Repository, plan: &Plan) -> Result<(), Error> 
                 .await?
             }
         },
-        Some(program) => {
+        Some(binary) => {
             let parts = plan.builds_on.iter().chain([&plan.route.backup]);
             for (number, backup) in parts.enumerate() {
                 let into = combine::part(&plan.into, number);
                 make_private(&into)?;
-                let places = combine::part_tablespaces(&plan.into, number, backup);
-                tablespaces::make(&places)?;
-                unpack_all(repository, backup, &into, &places).await?;
-                tablespaces::link(&places, &into)?;
+                let tablespace_dirs = combine::part_tablespaces(&plan.into, number, backup);
+                tablespaces::make(&tablespace_dirs)?;
+                unpack_all(repository, backup, &into, &tablespace_dirs).await?;
+                tablespaces::link(&tablespace_dirs, &into)?;
             }
-            combine_parts(program.clone(), plan).await?;
+            combine_parts(binary.clone(), plan).await?;
         }
     }
     tablespaces::link(&plan.tablespaces, &plan.into)
 }
 
-async fn combine_parts(program: PathBuf, plan: &Plan) -> Result<(), Error> {
+async fn combine_parts(binary: PathBuf, plan: &Plan) -> Result<(), Error> {
     let plan = plan.clone();
-    let made = move || combine::combine(&program, &plan);
-    let made = tokio::task::spawn_blocking(made).await;
-    made.map_err(|_| Error::GivenUp("pg_combinebackup"))?
+    let combining = move || combine::combine(&binary, &plan);
+    let combining = tokio::task::spawn_blocking(combining).await;
+    combining.map_err(|_| Error::GivenUp("pg_combinebackup"))?
 }
 
 async fn unpack_all(
@@ -91,7 +91,7 @@ async fn unpack_all(
 async fn sync(into: &Path, tablespaces: &Places) -> Result<(), Error> {
     let mut volumes: Vec<PathBuf> = tablespaces.values().cloned().collect();
     volumes.push(into.to_owned());
-    // In one go: PostgreSQL's start would take one file after the other.
+    // One `syncfs` per volume is faster than the file-by-file sync at PostgreSQL's startup.
     let synced = tokio::task::spawn_blocking(move || {
         volumes.iter().try_for_each(|volume| {
             let opened = std::fs::File::open(volume)?;
@@ -120,22 +120,22 @@ pub(crate) async fn unpack(
             let path = into.join(&file.name);
             return manifest::fetch(repository, backup, &file.name, &path).await;
         }
-        other => match manifest::tablespace(other).and_then(|it| tablespaces.get(it)) {
-            Some(place) => place.clone(),
+        other => match manifest::tablespace(other).and_then(|oid| tablespaces.get(oid)) {
+            Some(dir) => dir.clone(),
             None => {
-                let why = format!("backup {} has a file {other}", backup.id);
-                return Err(Error::Refused(why));
+                let reason = format!("backup {} has an unexpected file {other}", backup.id);
+                return Err(Error::Refused(reason));
             }
         },
     };
-    let took = streams::read_file(repository, backup, file, move |content| {
+    let unpacking = streams::read_file(repository, backup, file, move |content| {
         unpack_archive(content, &into).map_err(|source| Error::File {
             verb: "unpack into",
             path: into.clone(),
             source,
         })
     });
-    took.await
+    unpacking.await
 }
 
 fn unpack_archive(content: &mut dyn Read, into: &Path) -> std::io::Result<()> {
@@ -155,14 +155,14 @@ fn unpack_archive(content: &mut dyn Read, into: &Path) -> std::io::Result<()> {
             continue;
         }
         if !entry.unpack_in(into)? {
-            let why = format!("{} leads out of it", entry.path()?.display());
-            return Err(std::io::Error::other(why));
+            let reason = format!("archive entry {} points outside the destination", entry.path()?.display());
+            return Err(std::io::Error::other(reason));
         }
     }
     Ok(())
 }
 
-/// Where a file of an archive comes to; never outside of `into`.
+/// The path of an archive entry below `into`. Fails if it would be outside.
 pub(crate) fn within(into: &Path, name: &Path) -> std::io::Result<PathBuf> {
     let mut path = into.to_owned();
     for part in name.components() {
@@ -170,15 +170,15 @@ pub(crate) fn within(into: &Path, name: &Path) -> std::io::Result<PathBuf> {
             Component::Normal(part) => path.push(part),
             Component::CurDir => {}
             _ => {
-                let why = format!("{} leads out of it", name.display());
-                return Err(std::io::Error::other(why));
+                let reason = format!("archive entry {} points outside the destination", name.display());
+                return Err(std::io::Error::other(reason));
             }
         }
     }
     Ok(path)
 }
 
-/// The archive's library writes 8 KiB at a time, which takes twice as long.
+/// The tar library writes 8 KiB at a time, which takes twice as long.
 fn write_large(from: &mut impl Read, path: &Path, mode: u32) -> std::io::Result<()> {
     let mut options = std::fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(mode);
@@ -202,7 +202,7 @@ pub(crate) fn make_private(path: &Path) -> Result<(), Error> {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
     };
     attempt().map_err(|source| Error::File {
-        verb: "make",
+        verb: "create",
         path: path.to_owned(),
         source,
     })

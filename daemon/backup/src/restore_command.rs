@@ -1,4 +1,4 @@
-//! `clusterd-backup restore`: a standalone copy, without any daemon.
+//! `clusterd-backup restore`: restores a standalone server, without a daemon.
 
 use std::path::PathBuf;
 
@@ -17,15 +17,15 @@ pub struct Flags {
     repository: Place,
     #[command(flatten)]
     unlock: Unlock,
-    /// An empty or new directory, absolute; it becomes the data directory.
+    /// Restore into this absolute path, an empty or new directory that becomes the data directory.
     #[arg(long)]
     into: PathBuf,
     #[command(flatten)]
     target: TargetFlags,
-    /// From this backup; without it the newest that was complete before the target.
+    /// Restore from this backup. Defaults to the newest that ended before the target.
     #[arg(long)]
     backup: Option<String>,
-    /// If WAL is missing before the target, stop there and give up the commits after the gap.
+    /// If WAL is missing before the target, stop there and discard the commits after the gap.
     #[arg(long)]
     stop_at_gap: bool,
     /// Set a server parameter in the copy, such as shared_preload_libraries. Repeatable.
@@ -34,16 +34,17 @@ pub struct Flags {
     /// Only unpack the backup; the caller configures recovery.
     #[arg(long, hide = true)]
     unpack_only: bool,
-    /// Print what would be done; touch nothing.
+    /// Print the plan and change nothing.
     #[arg(long)]
     dry_run: bool,
     /// Do not take a lease; the caller holds one.
     #[arg(long, hide = true)]
     no_lease: bool,
-    /// Start it, wait for the target, and print how to reach it. Not as root.
+    /// Start the server, wait until it reaches the target, and print how to connect. Not allowed as
+    /// root.
     #[arg(long, requires = "bin_dir")]
     start: bool,
-    /// The directory of PostgreSQL's binaries.
+    /// Use the PostgreSQL binaries in this directory.
     #[arg(long)]
     bin_dir: Option<PathBuf>,
 }
@@ -51,11 +52,11 @@ pub struct Flags {
 pub async fn run(flags: &Flags) -> Result<()> {
     ensure!(
         flags.into.is_absolute(),
-        "--into {} is not absolute",
+        "--into {} must be an absolute path",
         flags.into.display()
     );
     let repository = flags.repository.open(&flags.unlock).await?;
-    let wanted = Wanted {
+    let request = Wanted {
         target: crate::target(&flags.target)?,
         database: None,
         backup: flags.backup.as_deref(),
@@ -64,7 +65,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
         bin_dir: flags.bin_dir.as_deref(),
         homes: Homes::Inside,
     };
-    let plan = restore::plan(&repository, wanted).await?;
+    let plan = restore::plan(&repository, request).await?;
     if flags.unpack_only {
         return Ok(restore::perform(&repository, &plan).await?);
     }
@@ -75,7 +76,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
             Err(Error::NotArchived(reason)) => println!("Not possible yet: {reason}."),
             other => drop(other?),
         }
-        println!("Dry run: nothing was touched.");
+        println!("Dry run: nothing was changed.");
         return Ok(());
     }
     let (limit, backup) = (limit?, &plan.route.backup);
@@ -179,7 +180,7 @@ fn print_plan(plan: &Plan) {
         plan.bytes,
         match plan.builds_on.len() {
             0 => String::new(),
-            before => format!(", with the {before} it builds on"),
+            before => format!(", including the {before} backup(s) it depends on"),
         },
         plan.route.target,
         plan.route.timeline,

@@ -1,27 +1,28 @@
-//! Is there room for what is to be written, on each volume that it comes to?
+//! Checks the free disk space on each volume that a restore writes to.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// What is missing, a sentence for each volume. Places that are not there yet count for the directory that is. Unit: bytes.
+/// Takes the bytes needed at each path, and returns one message per volume that is too small. A
+/// path that does not exist yet counts toward its nearest existing ancestor.
 pub(crate) fn missing<'a>(needs: impl IntoIterator<Item = (&'a Path, u64)>) -> Vec<String> {
     let mut volumes: BTreeMap<u64, (&Path, u64)> = BTreeMap::new();
-    for (place, bytes) in needs {
-        let there = place.ancestors().find(|place| place.exists());
-        let Some((there, facts)) = there.and_then(|there| Some((there, there.metadata().ok()?)))
+    for (path, bytes) in needs {
+        let existing = path.ancestors().find(|path| path.exists());
+        let Some((existing, metadata)) = existing.and_then(|existing| Some((existing, existing.metadata().ok()?)))
         else {
             continue;
         };
-        volumes.entry(facts.dev()).or_insert((there, 0)).1 += bytes;
+        volumes.entry(metadata.dev()).or_insert((existing, 0)).1 += bytes;
     }
-    let short = volumes.into_values().filter_map(|(place, needs)| {
-        let volume = rustix::fs::statvfs(place).ok()?;
-        let has = volume.f_bavail * volume.f_frsize;
-        let place = place.display();
-        (needs > has).then(|| format!("no room at {place}: needs {needs} bytes, has {has}"))
+    let shortfalls = volumes.into_values().filter_map(|(path, needs)| {
+        let volume = rustix::fs::statvfs(path).ok()?;
+        let available = volume.f_bavail * volume.f_frsize;
+        let path = path.display();
+        (needs > available).then(|| format!("not enough disk space at {path}: {needs} bytes needed, {available} available"))
     });
-    short.collect()
+    shortfalls.collect()
 }
 
 #[cfg(test)]
@@ -30,11 +31,11 @@ mod tests {
 
     #[test]
     fn what_comes_to_one_volume_is_added_up() {
-        let place = tempfile::tempdir().expect("a directory");
-        let (new, there) = (place.path().join("new/data"), place.path());
-        assert_eq!(missing([(new.as_path(), 1), (there, 1)]), [""; 0]);
+        let path = tempfile::tempdir().expect("a directory");
+        let (new, existing) = (path.path().join("new/data"), path.path());
+        assert_eq!(missing([(new.as_path(), 1), (existing, 1)]), [""; 0]);
         let much = u64::MAX / 2;
-        let found = missing([(new.as_path(), much), (there, much)]);
+        let found = missing([(new.as_path(), much), (existing, much)]);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains(&(much * 2).to_string()), "{found:?}");
     }

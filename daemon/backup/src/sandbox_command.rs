@@ -1,4 +1,5 @@
-//! `clusterd-backup sandbox`: a copy that runs for itself, says where it is, and removes itself.
+//! `clusterd-backup sandbox`: runs a temporary standalone restore, reports its location, and
+//! removes it afterwards.
 
 use std::time::Duration;
 
@@ -12,48 +13,48 @@ use crate::recovery::{self, AtTarget};
 use crate::verify_command::orphaned;
 use crate::who;
 
-/// How often it is looked whether somebody has stopped the server.
+/// How often to check whether the server has been stopped.
 const LOOK: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub struct Flags {
     #[command(flatten)]
     copy: rebuild::Flags,
-    /// Remove it so long after it answers ("30m", "2h").
+    /// Remove the server this long after it starts accepting connections ("30m", "2h").
     #[arg(long, default_value = "2h", value_parser = who::duration)]
     keep_for: Duration,
 }
 
-/// Until the time is up, or nobody wants it any more: somebody has stopped the server, or standard input has ended.
+/// Runs until the time limit expires, the server is stopped, or standard input is closed.
 pub async fn run(flags: &Flags) -> Result<()> {
     let into = &flags.copy.into;
     ensure!(
         flags.copy.member.replaces.is_none(),
-        "a copy for itself takes nobody's place (without --replaces)"
+        "--replaces cannot be used for a standalone restore"
     );
-    // It is removed at the end.
-    ensure!(!into.exists(), "{} is there already", into.display());
+    // The directory is removed at the end, so it must be new.
+    ensure!(!into.exists(), "{} already exists", into.display());
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let ended = tokio::select! {
-        ended = stand(flags) => ended,
+    let result = tokio::select! {
+        result = stand(flags) => result,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
         () = orphaned(true) => Ok(()),
     };
     let stopped = recovery::stop(&flags.copy.bin_dir, into, "immediate").await;
     let removed = std::fs::remove_dir_all(into);
-    ended.and(stopped)?;
-    removed.with_context(|| format!("remove {}", into.display()))
+    result.and(stopped)?;
+    removed.with_context(|| format!("could not remove {}", into.display()))
 }
 
 async fn stand(flags: &Flags) -> Result<()> {
     let copy = &flags.copy;
     let repository = copy.repository.open(&copy.unlock).await?;
     let target = crate::target(&copy.target)?;
-    let begun = rebuild::unpack(copy, &repository, &target, &copy.into).await?;
+    let state = rebuild::unpack(copy, &repository, &target, &copy.into).await?;
     let mut recovery =
-        begun
+        state
             .prepared
             .recovery(&copy.into, &copy.repository, &copy.unlock, AtTarget::Pause)?;
     // It takes effect if PostgreSQL promotes because hot standby cannot start at the target.
@@ -61,13 +62,13 @@ async fn stand(flags: &Flags) -> Result<()> {
         .parameters
         .push(("default_transaction_read_only".to_owned(), "on".to_owned()));
     let outcome = recovery.run(&copy.bin_dir, &mut |_| {}).await;
-    begun.release(&repository).await;
+    state.release(&repository).await;
     outcome?;
     recovery.disconnect(&copy.bin_dir).await?;
     recovery.run(&copy.bin_dir, &mut |_| {}).await?;
     say(&Said::Stands(Standing {
         folder: flags.copy.into.display().to_string(),
-        backup: begun.backup,
+        backup: state.backup,
         at: recovery.stop.end,
         newest_commit_unix_ms: recovery.stop.newest_commit_unix_ms,
     }))?;

@@ -1,4 +1,4 @@
-//! Encryption of a stream: the format of age, to one data key. The tool `age` opens it as well.
+//! Stream encryption in the age format, which the `age` tool can also decrypt.
 
 use std::io::{self, BufReader, Read, Write};
 
@@ -8,31 +8,31 @@ use age::{DecryptError, Decryptor, Encryptor};
 
 use crate::keys::{Identities, Recipient};
 
-/// What is written goes on as it is, or encrypted.
+/// A writer that optionally encrypts.
 pub(crate) enum Seal<W: Write> {
-    /// As it is.
+    /// Passes data through unchanged.
     Plain(W),
-    /// Encrypted.
+    /// Encrypts data.
     Closed(Box<StreamWriter<W>>),
 }
 
 impl<W: Write> Seal<W> {
-    /// Begins; with a key the header is written.
+    /// Encrypts to `key`, if there is one, and writes the header.
     pub fn begin(to: W, key: Option<&Recipient>) -> io::Result<Seal<W>> {
         Seal::begin_for(to, key.map_or(&[], std::slice::from_ref))
     }
 
-    /// For everybody who is named; nobody: as it is.
+    /// Encrypts to all `readers`. With none, passes data through.
     pub fn begin_for(to: W, readers: &[Recipient]) -> io::Result<Seal<W>> {
         if readers.is_empty() {
             return Ok(Seal::Plain(to));
         }
-        let recipients = readers.iter().map(|it| it.key() as &dyn age::Recipient);
+        let recipients = readers.iter().map(|reader| reader.key() as &dyn age::Recipient);
         let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
         Ok(Seal::Closed(Box::new(encryptor.wrap_output(to)?)))
     }
 
-    /// Ends; without it what was written cannot be opened.
+    /// Ends the stream. The output cannot be decrypted without this call.
     pub fn finish(self) -> io::Result<W> {
         match self {
             Seal::Plain(to) => Ok(to),
@@ -57,7 +57,7 @@ impl<W: Write> Write for Seal<W> {
     }
 }
 
-/// What is read of an object, as it was before it was encrypted.
+/// Decrypts a stream with `key`. Without a key, passes it through.
 pub(crate) fn open<'a>(
     from: impl Read + 'a,
     key: Option<&Identity>,
@@ -70,7 +70,7 @@ pub(crate) fn open<'a>(
     Ok(Box::new(decryptor.decrypt(identities).map_err(failed)?))
 }
 
-/// What was encrypted for one of these.
+/// Decrypts a stream that was encrypted for any of `identities`.
 pub(crate) fn open_with<'a>(
     from: impl Read + 'a,
     identities: &Identities,

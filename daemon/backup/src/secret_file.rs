@@ -1,18 +1,20 @@
-//! Files that hold a secret: credentials of an object store, private keys. Only their owner may read them.
+//! Reads files with secrets, such as object store credentials and private keys, which only their
+//! owner may access.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The text of a file that is closed to everybody but its owner.
+/// Reads a file that has no group or world permissions.
 ///
 /// # Errors
-/// In words, without anything of the content.
+/// Returns a message that never quotes the content.
 pub(crate) fn read(path: &Path) -> Result<String, String> {
-    let entry = std::fs::metadata(path).map_err(|error| error.to_string())?;
-    let mode = entry.permissions().mode();
+    let metadata = std::fs::metadata(path).map_err(|error| error.to_string())?;
+    let mode = metadata.permissions().mode();
     if mode & 0o077 != 0 {
         return Err(format!(
-            "it holds a secret and is open to others than its owner, mode {:04o} (chmod 0600 it)",
+            "the file contains a secret but has group or world access (mode {:04o}); run \
+             chmod 0600 on it",
             mode & 0o7777
         ));
     }
@@ -25,14 +27,14 @@ mod tests {
 
     #[test]
     fn a_file_that_others_may_read_is_refused() {
-        let place = tempfile::tempdir().expect("a directory");
-        let path = place.path().join("key");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("key");
         std::fs::write(&path, "hush").expect("written");
         for mode in [0o640, 0o604, 0o660] {
             let permissions = std::fs::Permissions::from_mode(mode);
             std::fs::set_permissions(&path, permissions).expect("set");
-            let why = read(&path).expect_err("refused");
-            assert!(why.contains("chmod 0600") && !why.contains("hush"), "{why}");
+            let reason = read(&path).expect_err("refused");
+            assert!(reason.contains("chmod 0600") && !reason.contains("hush"), "{reason}");
         }
         let permissions = std::fs::Permissions::from_mode(0o600);
         std::fs::set_permissions(&path, permissions).expect("set");

@@ -1,8 +1,10 @@
-//! Makes a restored data directory end exactly where recovery stopped, so that any later start ends there, too.
+//! Truncates the WAL of a restored data directory where recovery stopped, so that any later start
+//! ends there too.
 //!
-//! Recovery that stops at a target leaves WAL behind it, and the next start would replay that. Here the WAL itself is
-//! ended. The surprise: where one timeline left another in the middle of a segment, recovery reads the newer one's
-//! copy, also for what lies before the fork; it gets the older one's name when the target does.
+//! Recovery that stops at a target leaves later WAL in `pg_wal`, which the next start would replay.
+//! If a timeline forks in the middle of a segment, recovery reads the newer timeline's file even
+//! for the records before the fork. When the target is before the fork, that file is renamed to the
+//! older timeline.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -22,28 +24,29 @@ struct Wal {
     size: SegmentSize,
 }
 
-/// Ends the WAL of a stopped server at `end`, which recovery along `along` has come to. Says on which timeline that is.
+/// Truncates the WAL of a stopped server at `end`, which recovery reached while following `along`.
+/// Returns the timeline of `end`.
 ///
 /// # Errors
-/// Its files; then recovery has to come there once more.
+/// Fails on a file error. Recovery must then be repeated.
 pub fn end_at(data: &Path, along: TimelineId, end: Lsn) -> Result<TimelineId, Error> {
-    let folder = data.join("pg_wal");
-    let size = segment_size(&folder)?;
-    let wal = Wal { folder, size };
+    let dir = data.join("pg_wal");
+    let size = segment_size(&dir)?;
+    let wal = Wal { folder: dir, size };
     let lines = wal.history(along)?;
-    let line = path(&Histories::from([(along, lines.clone())]), along);
-    let timeline = timeline_at(&line, end);
+    let spans = path(&Histories::from([(along, lines.clone())]), along);
+    let timeline = timeline_at(&spans, end);
     let number = size.number(end);
     let name = |timeline| size.name(Segment { timeline, number });
-    let own = wal.folder.join(name(timeline));
-    // At the very beginning of a segment nothing of it is needed.
-    let kept = (size.begin(number) != end).then(|| own.clone());
-    if let (Some(own), Some(read)) = (&kept, timeline_of(&line, size, number)) {
+    let final_segment = wal.folder.join(name(timeline));
+    // If `end` is a segment boundary, the segment is not needed.
+    let kept = (size.begin(number) != end).then(|| final_segment.clone());
+    if let (Some(final_segment), Some(read)) = (&kept, timeline_of(&spans, size, number)) {
         let read = wal.folder.join(name(read));
-        if read != *own && read.exists() {
-            fs::rename(&read, own).map_err(file("rename", &read))?;
+        if read != *final_segment && read.exists() {
+            fs::rename(&read, final_segment).map_err(file("rename", &read))?;
         }
-        cut(own, end.0 % size.bytes())?;
+        cut(final_segment, end.0 % size.bytes())?;
     }
     wal.drop_later(timeline, number, kept.as_deref())?;
     wal.write_history(timeline, &lines)?;
@@ -52,10 +55,10 @@ pub fn end_at(data: &Path, along: TimelineId, end: Lsn) -> Result<TimelineId, Er
 }
 
 /// The timeline of the last byte before `end`.
-fn timeline_at(line: &[Stretch], end: Lsn) -> TimelineId {
-    let holds = |it: &&Stretch| it.until.is_none_or(|until| end <= until);
-    let found = line.iter().find(holds).or(line.last());
-    found.map_or(TimelineId::FIRST, |stretch| stretch.timeline)
+fn timeline_at(spans: &[Stretch], end: Lsn) -> TimelineId {
+    let holds = |span: &&Stretch| span.until.is_none_or(|until| end <= until);
+    let found = spans.iter().find(holds).or(spans.last());
+    found.map_or(TimelineId::FIRST, |span| span.timeline)
 }
 
 fn file(verb: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
@@ -63,7 +66,7 @@ fn file(verb: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error
     move |source| Error::File { verb, path, source }
 }
 
-/// As PostgreSQL leaves the rest of a segment that it has not come to.
+/// Zeroes a segment from an offset on, like the unwritten part of a new segment.
 fn cut(segment: &Path, from: u64) -> Result<(), Error> {
     let attempt = || -> std::io::Result<()> {
         let opened = fs::OpenOptions::new().write(true).open(segment)?;
@@ -75,39 +78,39 @@ fn cut(segment: &Path, from: u64) -> Result<(), Error> {
     attempt().map_err(file("write", segment))
 }
 
-fn sync(folder: &Path) -> Result<(), Error> {
-    let synced = fs::File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(file("sync", folder))
+fn sync(dir: &Path) -> Result<(), Error> {
+    let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(file("sync", dir))
 }
 
-fn names_in(folder: &Path) -> Result<Vec<String>, Error> {
-    let entries = fs::read_dir(folder).map_err(file("list", folder))?;
+fn names_in(dir: &Path) -> Result<Vec<String>, Error> {
+    let entries = fs::read_dir(dir).map_err(file("list", dir))?;
     let names = entries.flatten();
     Ok(names
         .filter_map(|entry| entry.file_name().into_string().ok())
         .collect())
 }
 
-fn segment_size(folder: &Path) -> Result<SegmentSize, Error> {
-    for name in names_in(folder)? {
+fn segment_size(dir: &Path) -> Result<SegmentSize, Error> {
+    for name in names_in(dir)? {
         if !WalName::parse(&name).is_ok_and(|name| name.is_segment()) {
             continue;
         }
         let mut head = [0; SegmentHeader::BYTES];
-        let read = fs::File::open(folder.join(&name)).and_then(|it| it.read_exact_at(&mut head, 0));
+        let read = fs::File::open(dir.join(&name)).and_then(|file| file.read_exact_at(&mut head, 0));
         let found = read.ok().and_then(|()| SegmentHeader::parse(&head));
-        if let Some(size) = found.and_then(|it| SegmentSize::new(it.bytes.into())) {
+        if let Some(size) = found.and_then(|header| SegmentSize::new(header.bytes.into())) {
             return Ok(size);
         }
     }
     Err(Error::Refused(format!(
-        "{} holds no segment that begins as WAL does",
-        folder.display()
+        "{} contains no valid WAL segment",
+        dir.display()
     )))
 }
 
 impl Wal {
-    /// The lines of a timeline's history; none for the first.
+    /// The lines of a timeline's history file. Empty for the first timeline.
     fn history(&self, timeline: TimelineId) -> Result<Vec<HistoryLine>, Error> {
         let path = self.folder.join(timeline.history_file());
         let text = match fs::read_to_string(&path) {
@@ -117,11 +120,11 @@ impl Wal {
         };
         parse_history(&text).ok_or_else(|| {
             let path = path.display();
-            Error::Refused(format!("{path} is no timeline history"))
+            Error::Refused(format!("{path} is not a valid timeline history file"))
         })
     }
 
-    /// Removes every segment from `number` on but the one to keep, and every timeline that began later.
+    /// Removes every segment from `number` on except `kept`, and the files of all later timelines.
     fn drop_later(
         &self,
         timeline: TimelineId,
@@ -146,7 +149,8 @@ impl Wal {
                 let _ = fs::remove_file(status.join(format!("{name}.{end}")));
             }
         }
-        // The archive has the whole of the last one, as it was written then: this beginning is no news.
+        // The archive already has the complete version of the last segment, so do not archive the
+        // truncated one.
         if let Some(name) = kept.and_then(Path::file_name) {
             let done = status.join(format!("{}.done", name.to_string_lossy()));
             fs::write(&done, "").map_err(file("write", &done))?;
@@ -154,14 +158,14 @@ impl Wal {
         Ok(())
     }
 
-    /// PostgreSQL finds the timeline that it is to go on with by its history.
+    /// PostgreSQL needs the history file to find the timeline on which to continue.
     fn write_history(&self, timeline: TimelineId, along: &[HistoryLine]) -> Result<(), Error> {
         let path = self.folder.join(timeline.history_file());
         if timeline == TimelineId::FIRST || path.exists() {
             return Ok(());
         }
         let before = along.iter().take_while(|line| line.parent != timeline);
-        let lines = before.map(|it| format!("{}\t{}\trestored\n", it.parent.0, it.end));
+        let lines = before.map(|line| format!("{}\t{}\trestored\n", line.parent.0, line.end));
         let text: String = lines.collect();
         fs::write(&path, text).map_err(file("write", &path))
     }
@@ -173,11 +177,11 @@ mod tests {
 
     const SIZE: u64 = 1 << 20;
 
-    /// A segment whose every byte is its timeline, behind a header as PostgreSQL writes it.
-    fn segment(folder: &Path, timeline: u32, number: u64) -> PathBuf {
+    /// A segment with a valid header, filled with its timeline ID.
+    fn segment(dir: &Path, timeline: u32, number: u64) -> PathBuf {
         let size = SegmentSize::new(SIZE).expect("a size");
         let timeline = TimelineId(timeline);
-        let path = folder.join(size.name(Segment { timeline, number }));
+        let path = dir.join(size.name(Segment { timeline, number }));
         let mut bytes = vec![timeline.0 as u8; SIZE as usize];
         bytes[2..4].copy_from_slice(&2_u16.to_le_bytes());
         bytes[8..16].copy_from_slice(&(number * SIZE).to_le_bytes());
@@ -186,17 +190,17 @@ mod tests {
         path
     }
 
-    /// Timeline 2 left 1 in the middle of segment 5; both have a copy of it.
+    /// Timeline 2 forks from timeline 1 in the middle of segment 5.
     fn room() -> (tempfile::TempDir, PathBuf) {
-        let place = tempfile::tempdir().expect("a folder");
-        let wal = place.path().join("pg_wal");
+        let temp = tempfile::tempdir().expect("a folder");
+        let wal = temp.path().join("pg_wal");
         fs::create_dir_all(wal.join("archive_status")).expect("made");
         for (timeline, number) in [(1, 4), (2, 5), (2, 6), (2, 7)] {
             segment(&wal, timeline, number);
         }
         let fork = Lsn(5 * SIZE + SIZE / 2);
         fs::write(wal.join("00000002.history"), format!("1\t{fork}\tno\n")).expect("written");
-        (place, wal)
+        (temp, wal)
     }
 
     fn left(wal: &Path) -> Vec<String> {
@@ -208,9 +212,9 @@ mod tests {
 
     #[test]
     fn wal_behind_the_target_is_gone_and_what_lies_before_it_is_not() {
-        let (place, wal) = room();
+        let (temp, wal) = room();
         let end = Lsn(6 * SIZE + 4096);
-        let on = end_at(place.path(), TimelineId(2), end).expect("ended");
+        let on = end_at(temp.path(), TimelineId(2), end).expect("ended");
         assert_eq!(on, TimelineId(2));
         let names = [
             "000000010000000000000004",
@@ -221,15 +225,15 @@ mod tests {
         assert_eq!(left(&wal), names);
         let bytes = fs::read(wal.join(names[3])).expect("read");
         assert_eq!((bytes[4095], bytes[4096], bytes.len() as u64), (2, 0, SIZE));
-        let again = end_at(place.path(), TimelineId(2), end).expect("ended again");
+        let again = end_at(temp.path(), TimelineId(2), end).expect("ended again");
         assert_eq!((again, left(&wal)), (on, names.map(str::to_owned).to_vec()));
     }
 
     #[test]
     fn a_target_before_the_fork_is_on_the_timeline_that_was_left_there() {
-        let (place, wal) = room();
+        let (temp, wal) = room();
         let end = Lsn(5 * SIZE + 8192);
-        let on = end_at(place.path(), TimelineId(2), end).expect("ended");
+        let on = end_at(temp.path(), TimelineId(2), end).expect("ended");
         assert_eq!(on, TimelineId(1));
         let names = ["000000010000000000000004", "000000010000000000000005"];
         assert_eq!(left(&wal), names);
@@ -239,8 +243,8 @@ mod tests {
 
     #[test]
     fn a_target_between_two_segments_leaves_nothing_of_the_next() {
-        let (place, wal) = room();
-        end_at(place.path(), TimelineId(2), Lsn(6 * SIZE)).expect("ended");
+        let (temp, wal) = room();
+        end_at(temp.path(), TimelineId(2), Lsn(6 * SIZE)).expect("ended");
         assert_eq!(left(&wal).last().expect("some"), "000000020000000000000005");
     }
 }

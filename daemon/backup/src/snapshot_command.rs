@@ -1,4 +1,4 @@
-//! `clusterd-backup snapshot`: a snapshot's file on a host without a cluster.
+//! `clusterd-backup snapshot`: checks or restores a snapshot file, without a running cluster.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -11,46 +11,48 @@ use cluster_backup::restore::moment;
 use cluster_backup::snapshot::{self, Document, Restore};
 use cluster_core::model::tablespace::read_mapping;
 
-/// Refused or damaged; nothing was touched. The code of clusterctl.
+/// The exit code, as in clusterctl, for a refused restore or a damaged file. Nothing was changed.
 const REFUSED: u8 = 3;
-/// Begun and failed. The code of clusterctl.
+/// The exit code, as in clusterctl, for a restore that started and failed.
 const FAILED: u8 = 7;
 
-/// What can be done with a file.
+/// Subcommands of `snapshot`.
 #[derive(Subcommand)]
 pub enum SnapshotCommand {
-    /// Is the file whole, and what is in it?
+    /// Verify a snapshot file and show its contents.
     Check {
-        /// The file.
+        /// Check this snapshot file.
         file: PathBuf,
-        /// Its whole description, as JSON.
+        /// Print the full description as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Into an empty data directory, from which a new cluster forms. As the user that is to own it.
+    /// Restore a snapshot into an empty data directory, from which a new cluster forms. Run as the
+    /// user that will own it.
     Restore(RestoreFlags),
 }
 
-/// `snapshot restore`.
+/// Arguments of `snapshot restore`.
 #[derive(Args)]
 pub struct RestoreFlags {
-    /// The file.
+    /// Restore this snapshot file.
     file: PathBuf,
-    /// An empty or new directory, absolute: the data directory of one member of the new cluster.
+    /// Restore into this absolute path, an empty or new directory that becomes the data directory
+    /// of one member of the new cluster.
     #[arg(long, value_name = "DIR")]
     into: PathBuf,
-    /// Where PostgreSQL's programs are.
+    /// Use the PostgreSQL binaries in this directory.
     #[arg(long, value_name = "DIR")]
     bin_dir: PathBuf,
-    /// File of a private key, for an encrypted one; only its owner may read it.
+    /// Decrypt the snapshot with the private key in this file, which only its owner may access.
     #[arg(long, value_name = "FILE", env = "CLUSTERD_BACKUP_IDENTITY")]
     identity: Option<PathBuf>,
-    /// Another directory for a tablespace; without it each comes to where it lay.
+    /// Restore a tablespace to another directory instead of its original location.
     #[arg(long, value_name = "THEIRS=OURS", value_parser = read_mapping)]
     tablespace_mapping: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Does it.
+/// Runs a `snapshot` subcommand.
 pub fn run(command: &SnapshotCommand) -> ExitCode {
     let (done, has_begun) = match command {
         SnapshotCommand::Check { file, json } => {
@@ -74,8 +76,8 @@ pub fn run(command: &SnapshotCommand) -> ExitCode {
 fn describe(document: &Document) -> String {
     let origin = &document.origin;
     format!(
-        "Snapshot {} of cluster {} ({}), taken of {} {}: PostgreSQL {}, consistent at {} on timeline {}, \
-         {} bytes unpacked.",
+        "Snapshot {} of cluster {} ({}), taken from {} at {}: PostgreSQL {}, consistent at \
+         {} on timeline {}, {} bytes unpacked.",
         origin.snapshot,
         document.name,
         origin.cluster,
@@ -97,50 +99,50 @@ fn show(document: &Document, json: bool) {
         return;
     }
     println!("{}", describe(document));
-    for (number, place) in &document.tablespaces {
-        println!("  tablespace {number}  {}", place.display());
+    for (number, location) in &document.tablespaces {
+        println!("  tablespace {number}  {}", location.display());
     }
-    for (name, note) in &document.members {
-        let why = note.why.as_deref().map(|why| format!(": {why}"));
-        println!("  {name}  {}{}", note.status, why.unwrap_or_default());
+    for (name, member) in &document.members {
+        let reason = member.why.as_deref().map(|reason| format!(": {reason}"));
+        println!("  {name}  {}{}", member.status, reason.unwrap_or_default());
     }
     match document.recipients.as_slice() {
-        [] => println!("Not encrypted. The file is whole."),
-        readers => println!("Encrypted for {}. The file is whole.", readers.join(", ")),
+        [] => println!("Not encrypted. The file is intact."),
+        readers => println!("Encrypted for {}. The file is intact.", readers.join(", ")),
     }
 }
 
 fn restore(flags: &RestoreFlags, has_begun: &Cell<bool>) -> Result<(), Error> {
     if rustix::process::geteuid().is_root() {
         return Err(Error::Refused(
-            "the data directory must belong to PostgreSQL's user: run this as that user, not as root \
-             (runuser -u postgres -- …); nothing was touched"
+            "the data directory must belong to the PostgreSQL user: run this command as that \
+             user, not as root (runuser -u postgres -- …); nothing was changed"
                 .to_owned(),
         ));
     }
-    let wanted = Restore {
+    let request = Restore {
         file: &flags.file,
         into: &flags.into,
         bin_dir: &flags.bin_dir,
         identity: flags.identity.as_ref(),
         tablespace_map: &flags.tablespace_mapping,
     };
-    let restored = snapshot::restore(&wanted, |document| {
+    let restored = snapshot::restore(&request, |document| {
         has_begun.set(true);
         println!("{}", describe(document));
     })?;
     match restored.is_verified {
-        true => println!("pg_verifybackup: every file is as it was copied."),
-        false => println!("pg_verifybackup is not installed: PostgreSQL's own check was not made."),
+        true => println!("pg_verifybackup: all files match the backup manifest."),
+        false => println!("pg_verifybackup is not installed, so its check was skipped."),
     }
     println!("Restored into {}.", flags.into.display());
     println!(
-        "Now start clusterd on every host of the new cluster: this directory on one, empty ones on the others. \
-         They form a cluster of their own, its settings come back, and the others clone from this one:\n  \
-         clusterctl overview"
+        "Now start clusterd on every host of the new cluster, with this directory on one \
+         host and empty ones on the others. They form a new cluster with the snapshot's \
+         settings, and the others clone from this member:\n  clusterctl overview"
     );
     if !restored.document.origin.repositories.is_empty() {
-        let places: Vec<&str> = restored
+        let repositories: Vec<&str> = restored
             .document
             .origin
             .repositories
@@ -148,8 +150,9 @@ fn restore(flags: &RestoreFlags, has_begun: &Cell<bool>) -> Result<(), Error> {
             .map(String::as_str)
             .collect();
         println!(
-            "It must not archive where the old cluster did ({}): give [backup] another repository.",
-            places.join(", ")
+            "The new cluster must not archive to the old cluster's repository ({}): set \
+             another one in [backup].",
+            repositories.join(", ")
         );
     }
     Ok(())

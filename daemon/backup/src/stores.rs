@@ -1,4 +1,4 @@
-//! Which object store a place is, and how long it may take to answer.
+//! Opens the object store for a repository location, and sets its timeouts and retries.
 
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
@@ -18,91 +18,89 @@ use crate::credentials::Credentials;
 use crate::http::Connector;
 use crate::pgbackrest::{self, Shown, Stanza};
 
-/// No connection within this: the store is away.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
-/// Nothing heard within this after a question or a part was sent, and between two pieces of an answer. A
-/// limit of the whole would end the download of a large backup.
+/// The limit on waiting for a response, and between two reads of its body. A total timeout would
+/// abort the download of a large backup.
 const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
-/// No new attempt after this. With [`SILENCE_LIMIT`] an attempt ends within about a minute, before
-/// PostgreSQL's archiver is told that nobody answers (two minutes).
+/// No retry starts after this. With [`READ_TIMEOUT`], a request ends within about a minute, before
+/// `archive_command` times out (two minutes).
 const RETRY_LIMIT: Duration = Duration::from_secs(20);
 
-/// How often at most.
 const RETRIES: usize = 5;
 
 /// An opened store.
 pub(crate) struct Opened {
-    /// The library's.
+    /// The `object_store` client.
     pub store: Arc<dyn ObjectStore>,
-    /// What comes before every name.
+    /// The prefix of every object name.
     pub base: Path,
-    /// The library cannot store on condition that nothing is there yet.
+    /// The store does not support conditional writes.
     pub is_read_only: bool,
-    /// Another program writes it.
+    /// Set if pgBackRest manages the store.
     pub stanza: Option<Stanza>,
 }
 
-/// What would make a repository for writing of this place fail, without asking the store; each as
-/// `key: what is wrong`, with the keys `repository` and `credentials`.
-pub fn problems(place: &str, credentials: Option<&FilePath>) -> Vec<String> {
-    if place.starts_with('/') {
+/// Validates a location for writing, without contacting the store. Each problem has the form `key:
+/// message`, where the key is `repository` or `credentials`.
+pub fn problems(location: &str, credentials: Option<&FilePath>) -> Vec<String> {
+    if location.starts_with('/') {
         let misplaced = credentials.map(|_| DIRECTORY_WITH_CREDENTIALS);
         return misplaced
             .into_iter()
-            .map(|why| format!("credentials: {why}"))
+            .map(|reason| format!("credentials: {reason}"))
             .collect();
     }
-    match open(place, credentials) {
+    match open(location, credentials) {
         Ok(opened) if opened.is_read_only && opened.stanza.is_none() => {
-            vec![format!("repository: {}", read_only(place))]
+            vec![format!("repository: {}", read_only(location))]
         }
         Ok(_) => Vec::new(),
         Err(Error::BadCredentials { path, problems }) => problems
             .iter()
-            .map(|why| format!("credentials: {}: {why}", path.display()))
+            .map(|reason| format!("credentials: {}: {reason}", path.display()))
             .collect(),
-        Err(Error::BadPlace { place, why }) => vec![format!("repository: `{place}`: {why}")],
+        Err(Error::BadPlace { location, reason }) => vec![format!("repository: `{location}`: {reason}")],
         Err(other) => vec![format!("repository: {other}")],
     }
 }
 
-const DIRECTORY_WITH_CREDENTIALS: &str = "a directory takes none (leave them out)";
+const DIRECTORY_WITH_CREDENTIALS: &str = "a directory repository takes no credentials (remove them)";
 
-/// In words.
-pub(crate) fn read_only(place: &str) -> Error {
-    Error::ReadOnly(place.to_owned())
+/// The error for a write to a read-only store.
+pub(crate) fn read_only(location: &str) -> Error {
+    Error::ReadOnly(location.to_owned())
 }
 
-/// Opens a place; the store itself is not asked anything.
+/// Opens a location without contacting the store.
 ///
 /// # Errors
-/// The place, or the file of credentials.
-pub(crate) fn open(place: &str, credentials: Option<&FilePath>) -> Result<Opened, Error> {
-    let bad = |why: String| Error::BadPlace {
-        place: place.to_owned(),
-        why,
+/// Fails if the location or the credentials file is invalid.
+pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Opened, Error> {
+    let invalid = |reason: String| Error::BadPlace {
+        location: location.to_owned(),
+        reason,
     };
-    if place.starts_with('/') {
+    if location.starts_with('/') {
         if credentials.is_some() {
-            return Err(bad(DIRECTORY_WITH_CREDENTIALS.to_owned()));
+            return Err(invalid(DIRECTORY_WITH_CREDENTIALS.to_owned()));
         }
         // The directory may not exist. Only a path with `..` has to be resolved now.
-        let base = Path::from_absolute_path(FilePath::new(place).components().collect::<PathBuf>())
-            .or_else(|_| Path::from_filesystem_path(place));
+        let base = Path::from_absolute_path(FilePath::new(location).components().collect::<PathBuf>())
+            .or_else(|_| Path::from_filesystem_path(location));
         return Ok(Opened {
             store: Arc::new(LocalFileSystem::new().with_fsync(true)),
-            base: base.map_err(|error| bad(error.to_string()))?,
+            base: base.map_err(|error| invalid(error.to_string()))?,
             is_read_only: false,
             stanza: None,
         });
     }
-    if pgbackrest::is_place(place) {
-        let stanza = Stanza::at(place, credentials).map_err(bad)?;
+    if pgbackrest::is_place(location) {
+        let stanza = Stanza::at(location, credentials).map_err(invalid)?;
         if let Some(missing) = credentials.filter(|path| !path.is_file()) {
-            let why = format!("{} is not there", missing.display());
-            return Err(bad(why));
+            let reason = format!("{} does not exist", missing.display());
+            return Err(invalid(reason));
         }
         return Ok(Opened {
             store: Arc::new(Shown::new(stanza.clone())),
@@ -111,34 +109,35 @@ pub(crate) fn open(place: &str, credentials: Option<&FilePath>) -> Result<Opened
             stanza: Some(stanza),
         });
     }
-    let url = Url::parse(place).map_err(|error| {
-        bad(format!(
-            "{error}; an absolute path of a directory, or a URL"
+    let url = Url::parse(location).map_err(|error| {
+        invalid(format!(
+            "{error}; expected the absolute path of a directory, or a URL"
         ))
     })?;
     if url.password().is_some() || url.query().is_some() {
-        // Not in the answer either.
+        // Keep the secret out of the error message too.
         return Err(Error::BadPlace {
-            place: format!("{}://…", url.scheme()),
-            why: "a secret in a URL is shown to everybody (write it into the file of credentials)"
+            location: format!("{}://…", url.scheme()),
+            reason: "a secret in a URL is visible to other users (put it in the credentials file)"
                 .to_owned(),
         });
     }
     let (scheme, base) = ObjectStoreScheme::parse(&url).map_err(|_| {
-        bad("no store of this kind (a directory, s3://, gs://, az://, https:// or pgbackrest:STANZA)".to_owned())
+        invalid("unsupported kind of store (expected a directory, s3://, gs://, az://, https:// or \
+         pgbackrest:STANZA)".to_owned())
     })?;
     let credentials = match credentials {
         Some(path) => Credentials::read(path)?,
         None => Credentials::default(),
     };
-    // Two libraries for TLS may be built in; the one for all of this program is ring. An error says that
-    // one was chosen before.
+    // Two TLS providers may be linked in, and the whole process uses ring. An error means that one
+    // is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let is_read_only = scheme == ObjectStoreScheme::Http;
     let store = build(scheme, &url, &credentials).map_err(|error| match error {
-        // Something is missing, and no file is there to name.
-        Error::BadCredentials { path, problems } if path.as_os_str().is_empty() => bad(format!(
-            "{} (a file of credentials may say it)",
+        // An option is missing, and there is no credentials file to name.
+        Error::BadCredentials { path, problems } if path.as_os_str().is_empty() => invalid(format!(
+            "{} (it can be set in a credentials file)",
             problems.join("; ")
         )),
         other => other,
@@ -151,7 +150,7 @@ pub(crate) fn open(place: &str, credentials: Option<&FilePath>) -> Result<Opened
     })
 }
 
-/// One kind of store: the builders have the same methods, but no trait.
+/// Builds one kind of store. The builders have the same methods but no common trait.
 macro_rules! built {
     ($builder:ty, $url:expr, $kind:literal, $credentials:expr, $connector:expr) => {{
         let builder = <$builder>::new()
@@ -192,7 +191,7 @@ fn build(
             built!(
                 GoogleCloudStorageBuilder,
                 url.as_str(),
-                "Google's store",
+                "Google Cloud Storage",
                 credentials,
                 connector
             )
@@ -201,7 +200,7 @@ fn build(
             built!(
                 MicrosoftAzureBuilder,
                 url.as_str(),
-                "Azure's store",
+                "Azure Blob Storage",
                 credentials,
                 connector
             )
@@ -210,10 +209,10 @@ fn build(
             let host = &url[..url::Position::BeforePath];
             built!(HttpBuilder, host, "an HTTP server", credentials, connector)
         }
-        // `file:`, `memory:` and what a later library may know.
+        // `file:`, `memory:` and any scheme that a later library version adds.
         _ => Err(Error::BadPlace {
-            place: url.to_string(),
-            why: "no repository (write a directory as its absolute path)".to_owned(),
+            location: url.to_string(),
+            reason: "unsupported URL scheme (give a directory as its absolute path)".to_owned(),
         }),
     }
 }
@@ -244,24 +243,24 @@ mod tests {
     use super::*;
 
     fn file(text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
-        let place = tempfile::tempdir().expect("a directory");
-        let path = place.path().join("credentials.toml");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("credentials.toml");
         std::fs::write(&path, text).expect("written");
         let closed = std::fs::Permissions::from_mode(0o600);
         std::fs::set_permissions(&path, closed).expect("closed");
-        (place, path)
+        (dir, path)
     }
 
     #[test]
     fn every_unknown_option_is_named_and_no_secret_is_shown() {
-        let (_place, path) = file(
+        let (_dir, path) = file(
             "aws_access_key_id = \"hush\"\naws_endpiont = \"hush\"\nregion = \"here\"\ncolour = \"hush\"\n",
         );
         let found = problems("s3://bucket/prefix", Some(&path));
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].contains("aws_endpiont") && found[1].contains("colour"));
         assert!(!found.join("").contains("hush"), "{found:?}");
-        let (_place, path) = file("aws_secret_access_key = hush\n");
+        let (_dir, path) = file("aws_secret_access_key = hush\n");
         let found = problems("s3://bucket", Some(&path));
         assert!(found[0].contains("line 1"), "{found:?}");
         assert!(!found.join("").contains("hush"), "{found:?}");
@@ -269,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_store_is_opened_without_asking_it() {
-        let (_place, path) = file(
+        let (_dir, path) = file(
             "aws_access_key_id = \"a\"\naws_secret_access_key = \"hush\"\naws_region = \"x\"\nread_timeout = \"2s\"\n",
         );
         assert_eq!(
@@ -286,18 +285,18 @@ mod tests {
 
     #[test]
     fn what_cannot_be_written_to_is_said_so() {
-        let why = |place: &str| problems(place, None).join("; ");
+        let reason = |location: &str| problems(location, None).join("; ");
         assert!(
-            why("https://host/path").contains("only be read"),
+            reason("https://host/path").contains("is read-only"),
             "{}",
-            why("https://host/x")
+            reason("https://host/x")
         );
-        assert!(why("ftp://host/path").contains("no store of this kind"));
-        assert!(why("memory:///").contains("absolute path"));
-        assert!(why("relative/path").contains("absolute path"));
-        let secret = why("https://me:hush@host/path");
-        assert!(secret.contains("file of credentials") && !secret.contains("hush@"));
-        assert!(why("az://container/path").contains("file of credentials"));
-        assert_eq!(why("/srv/repository"), "");
+        assert!(reason("ftp://host/path").contains("unsupported kind of store"));
+        assert!(reason("memory:///").contains("absolute path"));
+        assert!(reason("relative/path").contains("absolute path"));
+        let secret = reason("https://me:hush@host/path");
+        assert!(secret.contains("credentials file") && !secret.contains("hush@"));
+        assert!(reason("az://container/path").contains("credentials file"));
+        assert_eq!(reason("/srv/repository"), "");
     }
 }

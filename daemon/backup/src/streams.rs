@@ -1,4 +1,5 @@
-//! Hashing, compression and encryption of what goes in and comes out. All of it runs on threads that may block.
+//! Hashes, compresses and encrypts objects for upload, and reverses that on download. The work runs
+//! on blocking threads.
 
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek as _, SeekFrom, Write};
@@ -14,20 +15,20 @@ use crate::manifest::{Manifest, StoredFile};
 use crate::seal::{self, Seal};
 use crate::{Error, Put, Recipient, Repository, upload};
 
-/// What lies between the thread that decompresses and the one that takes it: so many buffers of so many bytes.
+/// The number and size of the buffers between the decompressing thread and its consumer.
 const CHUNKS: usize = 8;
 const CHUNK: u64 = 512 << 10;
 
-/// What was read of a stream.
+/// The size and hash of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Passed {
-    /// How much.
+    /// The size in bytes.
     pub bytes: u64,
     /// SHA-256, lower-case hexadecimal.
     pub hash: String,
 }
 
-/// Counts and hashes what is read through it.
+/// Counts and hashes the bytes read through it.
 pub struct Hashing<R> {
     inner: R,
     context: Context,
@@ -68,14 +69,14 @@ pub fn hash(content: &[u8]) -> String {
     hex(ring::digest::digest(&SHA256, content).as_ref())
 }
 
-/// Compressed and, with a key, encrypted.
+/// Compresses `content` and, with a key, encrypts it.
 pub fn pack(mut content: impl Read, key: Option<&Recipient>) -> io::Result<Vec<u8>> {
     let mut frames = Frames::begin(Seal::begin(Vec::new(), key)?)?;
     io::copy(&mut content, &mut frames)?;
     frames.finish()?.finish()
 }
 
-/// A stream to or from an object that broke.
+/// Converts an I/O error on an object's stream into a store error.
 pub fn broken(verb: &'static str, name: &str) -> impl Fn(io::Error) -> Error + use<> {
     let name = name.to_owned();
     move |source| Error::Store {
@@ -88,15 +89,16 @@ pub fn broken(verb: &'static str, name: &str) -> impl Fn(io::Error) -> Error + u
     }
 }
 
-/// Part of a file.
+/// A byte range of a file.
 pub struct Part {
     pub path: PathBuf,
-    /// Unit of both: bytes.
+    /// The offset in bytes.
     pub from: u64,
     pub bytes: u64,
 }
 
-/// Stores part of a file, compressed and, with a key, encrypted, as one object; says what it was before.
+/// Compresses, optionally encrypts and uploads a range of a file as one object. Returns the digest
+/// of the original bytes.
 pub async fn store_part(
     repository: &Repository,
     name: &str,
@@ -110,31 +112,31 @@ pub async fn store_part(
             path: part.path.clone(),
             source,
         };
-        let wrote = broken("store", &object);
+        let write_error = broken("store", &object);
         let mut file = File::open(&part.path).map_err(read)?;
         file.seek(SeekFrom::Start(part.from)).map_err(read)?;
         let mut content = Hashing::new(file.take(part.bytes));
-        let seal = Seal::begin(parts, key.as_ref()).map_err(&wrote)?;
-        let mut encoder = Frames::choosing(seal).map_err(&wrote)?;
+        let encryptor = Seal::begin(parts, key.as_ref()).map_err(&write_error)?;
+        let mut encoder = Frames::choosing(encryptor).map_err(&write_error)?;
         let mut buffer = vec![0; 256 * 1024];
         loop {
             let read = content.read(&mut buffer).map_err(read)?;
             if read == 0 {
                 break;
             }
-            encoder.write_all(&buffer[..read]).map_err(&wrote)?;
+            encoder.write_all(&buffer[..read]).map_err(&write_error)?;
         }
-        let seal = encoder.finish().map_err(&wrote)?;
-        let parts = seal.finish().map_err(&wrote)?;
-        // Until here nothing is visible under this name.
-        parts.finish().map_err(&wrote)?;
+        let encryptor = encoder.finish().map_err(&write_error)?;
+        let parts = encryptor.finish().map_err(&write_error)?;
+        // The object becomes visible only now.
+        parts.finish().map_err(&write_error)?;
         Ok(content.end())
     })
     .await
 }
 
-/// Hands the content of a backup's file to `take`, which runs beside the thread that decrypts and decompresses and the one that
-/// hashes; fails when it is not what was stored.
+/// Passes the content of a backup file to `take`, which runs in parallel with the decoding and
+/// hashing threads. Fails on a hash mismatch.
 pub async fn read_file<T: Send + 'static>(
     repository: &Repository,
     backup: &Manifest,
@@ -143,42 +145,42 @@ pub async fn read_file<T: Send + 'static>(
 ) -> Result<T, Error> {
     let (to, chunks) = sync_channel(CHUNKS);
     let reading = async move {
-        for (object, wanted) in backup.objects(file) {
-            read_hashed(repository, &object, &wanted, to.clone()).await?;
+        for (object, expected_hash) in backup.objects(file) {
+            read_hashed(repository, &object, &expected_hash, to.clone()).await?;
         }
         drop(to);
         Ok(())
     };
-    let taking = tokio::task::spawn_blocking(move || {
+    let consumer = tokio::task::spawn_blocking(move || {
         let mut content = Chunks {
             from: chunks,
             now: Cursor::default(),
         };
-        let taken = take(&mut content)?;
-        // What `take` had no use for counts, too: whether all of it is whole.
+        let result = take(&mut content)?;
+        // Drain what `take` did not read, so that the whole file is verified.
         while content.go_on() {}
-        Ok(taken)
+        Ok(result)
     });
-    let (read, taken) = tokio::join!(reading, taking);
-    let taken = taken.map_err(|_| Error::GivenUp("a download"))?;
+    let (read, result) = tokio::join!(reading, consumer);
+    let result = result.map_err(|_| Error::GivenUp("a download"))?;
     match read {
-        // Whoever took it has failed, and says why.
-        Ok(()) | Err(Error::GivenUp(_)) => taken,
+        // If the consumer failed, its error is the cause.
+        Ok(()) | Err(Error::GivenUp(_)) => result,
         Err(error) => Err(error),
     }
 }
 
-/// Hands one object over in chunks, and compares its hash.
+/// Sends one object to `to` in chunks, and verifies its hash.
 async fn read_hashed(
     repository: &Repository,
     object: &str,
-    wanted: &str,
+    expected_hash: &str,
     to: SyncSender<Chunk>,
 ) -> Result<(), Error> {
-    let (also_to, chunks) = sync_channel::<Chunk>(CHUNKS);
+    let (to_hasher, chunks) = sync_channel::<Chunk>(CHUNKS);
     let name = object.to_owned();
     let reading = read_raw(repository, object, move |content| {
-        hand_over(content, &name, &[to, also_to])
+        hand_over(content, &name, &[to, to_hasher])
     });
     let hashing = tokio::task::spawn_blocking(move || {
         let mut context = Context::new(&SHA256);
@@ -190,11 +192,11 @@ async fn read_hashed(
     let (read, found) = tokio::join!(reading, hashing);
     read?;
     let found = found.map_err(|_| Error::GivenUp("a download"))?;
-    match crate::names::agrees(&found, wanted) {
+    match crate::names::agrees(&found, expected_hash) {
         true => Ok(()),
         false => Err(Error::Damaged {
             name: object.to_owned(),
-            wanted: wanted.to_owned(),
+            wanted: expected_hash.to_owned(),
             found,
         }),
     }
@@ -217,13 +219,13 @@ fn hand_over(content: &mut dyn Read, object: &str, to: &[SyncSender<Chunk>]) -> 
     }
 }
 
-/// What another thread hands over, as one stream.
+/// Reads the chunks from another thread as one stream.
 struct Chunks {
     from: Receiver<Chunk>,
     now: Cursor<Shared>,
 }
 
-/// A cursor reads what can be borrowed as bytes.
+/// Gives `Cursor` the `AsRef<[u8]>` that it needs.
 #[derive(Default)]
 struct Shared(Chunk);
 
@@ -234,7 +236,7 @@ impl AsRef<[u8]> for Shared {
 }
 
 impl Chunks {
-    /// Whether there is more.
+    /// Waits for the next chunk. Returns false at the end.
     fn go_on(&mut self) -> bool {
         let next = self.from.recv().map(|chunk| Cursor::new(Shared(chunk)));
         next.is_ok_and(|next| {
@@ -245,7 +247,7 @@ impl Chunks {
 }
 
 impl Read for Chunks {
-    /// All that fits: whoever writes what it reads then writes whole pages.
+    /// Fills the whole buffer, so that a consumer that copies it writes whole pages.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         loop {
@@ -258,35 +260,34 @@ impl Read for Chunks {
     }
 }
 
-/// Hands the content of an object, decrypted and decompressed, to `take`, on a thread of its own; fails when it is not
-/// what was stored.
+/// Passes the decrypted and decompressed content of an object to `take`, on a blocking thread.
+/// Fails on a hash mismatch.
 pub async fn read_object<T: Send + 'static>(
     repository: &Repository,
     name: &str,
-    wanted: Option<&str>,
+    expected_hash: Option<&str>,
     take: impl FnOnce(&mut dyn Read) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let (object, wanted) = (name.to_owned(), wanted.map(str::to_owned));
+    let (object, expected_hash) = (name.to_owned(), expected_hash.map(str::to_owned));
     let read = read_raw(repository, name, move |content| {
         let mut content = Hashing::new(content);
-        let taken = take(&mut content)?;
-        // What `take` had no use for counts, too: padding of an archive.
+        let result = take(&mut content)?;
+        // Hash what `take` did not read, such as tar padding.
         io::copy(&mut content, &mut io::sink()).map_err(broken("read", &object))?;
         let found = content.end().hash;
-        match wanted {
-            Some(wanted) if !crate::names::agrees(&found, &wanted) => Err(Error::Damaged {
+        match expected_hash {
+            Some(expected_hash) if !crate::names::agrees(&found, &expected_hash) => Err(Error::Damaged {
                 name: object,
-                wanted,
+                wanted: expected_hash,
                 found,
             }),
-            _ => Ok(taken),
+            _ => Ok(result),
         }
     });
     read.await
 }
 
-/// Hands over the content of an object from its beginning. `take` may leave the rest, which is then not read: nothing tells whether
-/// the whole is what was stored.
+/// Passes the content of an object to `take`, which may stop early. The hash is not verified.
 pub async fn read_beginning<T: Send + 'static>(
     repository: &Repository,
     name: &str,
@@ -295,7 +296,7 @@ pub async fn read_beginning<T: Send + 'static>(
     read_raw(repository, name, take).await
 }
 
-/// The same, whatever it holds.
+/// Decrypts and decompresses an object, without verifying its hash.
 async fn read_raw<T: Send + 'static>(
     repository: &Repository,
     name: &str,
@@ -304,10 +305,10 @@ async fn read_raw<T: Send + 'static>(
     let key = repository.key_of(name).await?;
     let reader = SyncIoBridge::new(repository.reader(name).await?);
     let failed = broken("read", name);
-    let taken = tokio::task::spawn_blocking(move || {
+    let result = tokio::task::spawn_blocking(move || {
         let opened = seal::open(reader, key.as_ref()).map_err(&failed)?;
         let mut decoder = compress::decompress(opened).map_err(&failed)?;
         take(&mut decoder)
     });
-    taken.await.map_err(|_| Error::GivenUp("a download"))?
+    result.await.map_err(|_| Error::GivenUp("a download"))?
 }

@@ -1,7 +1,7 @@
-//! The tablespaces of a backup: where they lay, and where they come to.
+//! Maps the tablespaces of a backup to their restore destinations.
 //!
-//! A copy for itself has them below its own directory. What becomes a member's data has them on the volumes where they lay:
-//! within those directories under a name of ours, until the member takes the copy.
+//! A standalone restore keeps them below its data directory. A restore for a member uses the
+//! original locations, in a staging subdirectory until the member switches to the restored data.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -12,64 +12,66 @@ use rustix::fs::{Access, access};
 
 use crate::{Error, Manifest, Repository, restore, streams};
 
-/// In a copy for itself.
+/// The directory for tablespaces in a standalone restore.
 pub const TABLESPACES: &str = "clusterd-tablespaces";
 
-/// In a base backup: a line for each, with its number and its directory. It comes behind the label, before all data.
+/// The file in a base backup that lists the OID and location of each tablespace. It follows
+/// `backup_label` and precedes all data.
 pub const MAP: &str = "tablespace_map";
 const LABEL: &str = "backup_label";
 
-/// Directories by the number of their tablespace.
+/// Directories by tablespace OID.
 pub type Places = BTreeMap<String, PathBuf>;
 
-/// Where they come to.
+/// Where to restore tablespaces.
 #[derive(Clone, Copy, Debug)]
 pub enum Homes<'a> {
-    /// Below the copy, which is for itself.
+    /// Below the data directory, for a standalone restore.
     Inside,
-    /// Where they lay.
+    /// At their original locations, for a member.
     Own(&'a Own),
 }
 
-/// How a member has them.
+/// The tablespace locations of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Own {
-    /// The word under which they lie within their directories until they are taken.
+    /// The label of the staging subdirectory in each location.
     pub word: String,
-    /// Another directory for some: theirs, ours.
+    /// Maps original locations to local directories.
     pub map: Vec<(PathBuf, PathBuf)>,
-    /// The data directory whose place the copy takes. What that one has in the same directories is no hindrance.
+    /// The data directory that the restore replaces. Its files in the same locations are not a
+    /// conflict.
     pub replaces: PathBuf,
 }
 
-/// Where those of a backup come to.
+/// The destination of each tablespace of a backup.
 ///
 /// # Errors
-/// The store; a directory that cannot be used here, with what would do.
+/// Fails on a store error or an unusable directory.
 pub(crate) async fn places(
     repository: &Repository,
     backup: &Manifest,
     into: &Path,
-    homes: Homes<'_>,
+    layout: Homes<'_>,
 ) -> Result<Places, Error> {
-    let lay = match repository.stanza() {
+    let originals = match repository.stanza() {
         Some(stanza) => stanza.tablespaces(&backup.id).await?,
         None if backup.tablespaces().next().is_none() => Places::new(),
         None => told_by(repository, backup).await?,
     };
-    match homes {
-        Homes::Inside => Ok(inside(into, lay.into_keys())),
-        Homes::Own(own) => own.places(lay),
+    match layout {
+        Homes::Inside => Ok(inside(into, originals.into_keys())),
+        Homes::Own(member) => member.places(originals),
     }
 }
 
-/// Below a copy for itself.
+/// The destinations for a standalone restore.
 pub(crate) fn inside(into: &Path, numbers: impl Iterator<Item = String>) -> Places {
-    let place = |number: String| {
-        let place = into.join(TABLESPACES).join(&number);
-        (number, place)
+    let dir = |number: String| {
+        let dir = into.join(TABLESPACES).join(&number);
+        (number, dir)
     };
-    numbers.map(place).collect()
+    numbers.map(dir).collect()
 }
 
 async fn told_by(repository: &Repository, backup: &Manifest) -> Result<Places, Error> {
@@ -78,7 +80,7 @@ async fn told_by(repository: &Repository, backup: &Manifest) -> Result<Places, E
     let object = base.and_then(|base| backup.objects(base).into_iter().next());
     let missing = || {
         Error::Refused(format!(
-            "backup {} does not tell of its tablespaces",
+            "backup {} has no tablespace_map",
             backup.id
         ))
     };
@@ -90,7 +92,7 @@ async fn told_by(repository: &Repository, backup: &Manifest) -> Result<Places, E
     read.await?.ok_or_else(missing)
 }
 
-/// From the beginning of a base backup's archive.
+/// Reads `tablespace_map` from the start of `base.tar`.
 pub(crate) fn read_map(content: &mut dyn Read) -> std::io::Result<Option<Places>> {
     let mut archive = tar::Archive::new(content);
     for entry in archive.entries()? {
@@ -109,7 +111,8 @@ pub(crate) fn read_map(content: &mut dyn Read) -> std::io::Result<Option<Places>
     Ok(None)
 }
 
-/// A backslash stands before a backslash and a line's end that belong to the path. Source: PostgreSQL's do_pg_backup_start.
+/// A backslash escapes backslashes and line breaks in a path, as in PostgreSQL's
+/// `do_pg_backup_start`.
 pub(crate) fn parse(text: &str) -> Places {
     let (mut lines, mut is_escaped) = (vec![String::new()], false);
     for character in text.chars() {
@@ -122,27 +125,27 @@ pub(crate) fn parse(text: &str) -> Places {
             _ => lines
                 .last_mut()
                 .into_iter()
-                .for_each(|it| it.push(character)),
+                .for_each(|line| line.push(character)),
         }
         is_escaped = false;
     }
-    let told = lines.iter().filter_map(|line| line.split_once(' '));
-    told.map(|(number, place)| (number.to_owned(), PathBuf::from(place)))
+    let entries = lines.iter().filter_map(|line| line.split_once(' '));
+    entries.map(|(number, dir)| (number.to_owned(), PathBuf::from(dir)))
         .collect()
 }
 
 impl Own {
-    fn places(&self, lay: Places) -> Result<Places, Error> {
+    fn places(&self, originals: Places) -> Result<Places, Error> {
         let replaced = linked(&self.replaces);
         let (mut found, mut problems) = (Places::new(), Vec::new());
-        for (number, theirs) in lay {
-            let ours = ours(&theirs, &self.map);
-            let is_replaced = replaced.values().any(|it| *it == ours);
+        for (number, original) in originals {
+            let local = ours(&original, &self.map);
+            let is_replaced = replaced.values().any(|dir| *dir == local);
             problems.extend(match is_replaced {
-                true => cannot_write(&ours),
-                false => cannot_take(&ours),
+                true => cannot_write(&local),
+                false => cannot_take(&local),
             });
-            found.insert(number, within(&ours, &self.word));
+            found.insert(number, within(&local, &self.word));
         }
         match problems.is_empty() {
             true => Ok(found),
@@ -151,36 +154,37 @@ impl Own {
     }
 }
 
-/// This host's directory for the tablespace that lay at `theirs`.
-pub(crate) fn ours(theirs: &Path, map: &[(PathBuf, PathBuf)]) -> PathBuf {
-    let found = map.iter().find(|(it, _)| it == theirs);
-    found.map_or(theirs, |(_, ours)| ours).to_owned()
+/// The local directory for a tablespace's original location.
+pub(crate) fn ours(original: &Path, map: &[(PathBuf, PathBuf)]) -> PathBuf {
+    let found = map.iter().find(|(from, _)| from == original);
+    found.map_or(original, |(_, local)| local).to_owned()
 }
 
-/// Why a directory cannot take a tablespace, and what would do.
-pub fn cannot_take(folder: &Path) -> Option<String> {
-    cannot_write(folder).or_else(|| {
-        let entries = std::fs::read_dir(folder).ok()?.flatten();
+/// Explains why a directory cannot receive a tablespace, or returns `None` if it can.
+pub fn cannot_take(location: &Path) -> Option<String> {
+    cannot_write(location).or_else(|| {
+        let entries = std::fs::read_dir(location).ok()?.flatten();
         let mut names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         let name = names.find(|name| !is_no_data(name))?;
-        let folder = folder.display();
+        let location = location.display();
         Some(format!(
-            "a tablespace lay at {folder}, and that holds {name} here (move it aside, or map the tablespace to another directory)"
+            "tablespace location {location} already contains {name} (move it away, or map the \
+             tablespace to another directory)"
         ))
     })
 }
 
-fn cannot_write(folder: &Path) -> Option<String> {
-    let there = folder.ancestors().find(|place| place.exists())?;
-    let error = access(there, Access::WRITE_OK | Access::EXEC_OK).err()?;
-    let (folder, there) = (folder.display(), there.display());
+fn cannot_write(location: &Path) -> Option<String> {
+    let existing = location.ancestors().find(|dir| dir.exists())?;
+    let error = access(existing, Access::WRITE_OK | Access::EXEC_OK).err()?;
+    let (location, existing) = (location.display(), existing.display());
     Some(format!(
-        "a tablespace lay at {folder}, and {there} cannot be written: {error} (make that directory PostgreSQL's, or map the \
-         tablespace to another one)"
+        "tablespace location {location} is unusable, because {existing} is not writable: {error} \
+         (give the PostgreSQL user access, or map the tablespace to another directory)"
     ))
 }
 
-/// Those that a data directory leads to.
+/// The targets of the links in a data directory's `pg_tblspc`.
 pub fn linked(data: &Path) -> Places {
     let entries = std::fs::read_dir(data.join("pg_tblspc")).into_iter();
     let target = |entry: std::fs::DirEntry| {
@@ -190,12 +194,13 @@ pub fn linked(data: &Path) -> Places {
     entries.flatten().flatten().filter_map(target).collect()
 }
 
-/// Lets a data directory lead to them. The map that lies in a backup leads to where they were.
-pub(crate) fn link(places: &Places, data: &Path) -> Result<(), Error> {
-    for (number, place) in places {
+/// Creates the links in `pg_tblspc`, and removes `tablespace_map`, which names the original
+/// locations.
+pub(crate) fn link(dirs: &Places, data: &Path) -> Result<(), Error> {
+    for (number, dir) in dirs {
         let link = data.join("pg_tblspc").join(number);
         let _ = std::fs::remove_file(&link);
-        std::os::unix::fs::symlink(place, &link).map_err(|source| Error::File {
+        std::os::unix::fs::symlink(dir, &link).map_err(|source| Error::File {
             verb: "link",
             path: link,
             source,
@@ -212,54 +217,54 @@ pub(crate) fn link(places: &Places, data: &Path) -> Result<(), Error> {
     }
 }
 
-/// Makes them, empty. What lies there under names of ours nobody wants any more.
-pub(crate) fn make(places: &Places) -> Result<(), Error> {
-    for place in places.values() {
-        if is_within(place) {
-            remove(place)?;
+/// Creates the destination directories, removing any stale staging directory first.
+pub(crate) fn make(dirs: &Places) -> Result<(), Error> {
+    for dir in dirs.values() {
+        if is_within(dir) {
+            remove(dir)?;
         }
-        restore::make_private(place)?;
+        restore::make_private(dir)?;
     }
     Ok(())
 }
 
-/// Removes what a copy that nobody wants has within directories of tablespaces.
+/// Removes the staging directories of a discarded restore.
 ///
 /// # Errors
-/// The files.
+/// Fails on a file error.
 pub fn forget(copy: &Path) -> Result<(), Error> {
-    let places = linked(copy).into_values();
-    places
-        .filter(|it| is_within(it))
-        .try_for_each(|it| remove(&it))
+    let dirs = linked(copy).into_values();
+    dirs
+        .filter(|dir| is_within(dir))
+        .try_for_each(|dir| remove(&dir))
 }
 
-/// Removes what the copy does not lead to any more: recovery leaves the directory when it drops a tablespace, and when it creates it
-/// where it lay.
+/// Removes the staging directories that are no longer linked. Recovery leaves one behind when it
+/// drops a tablespace or recreates it at its original location.
 ///
 /// # Errors
-/// The files.
+/// Fails on a file error.
 pub fn forget_left(before: &Places, copy: &Path) -> Result<(), Error> {
     let now = linked(copy);
-    let left = before
+    let unlinked = before
         .iter()
-        .filter(|(number, place)| now.get(*number) != Some(*place));
-    let places = left.map(|(_, place)| place);
-    places
-        .filter(|it| is_within(it))
-        .try_for_each(|it| remove(it))
+        .filter(|(number, dir)| now.get(*number) != Some(*dir));
+    let dirs = unlinked.map(|(_, dir)| dir);
+    dirs
+        .filter(|dir| is_within(dir))
+        .try_for_each(|dir| remove(dir))
 }
 
-fn is_within(place: &Path) -> bool {
-    let name = place.file_name().unwrap_or_default();
+fn is_within(dir: &Path) -> bool {
+    let name = dir.file_name().unwrap_or_default();
     name.to_string_lossy().starts_with(INSIDE)
 }
 
-fn remove(place: &Path) -> Result<(), Error> {
-    match std::fs::remove_dir_all(place) {
+fn remove(dir: &Path) -> Result<(), Error> {
+    match std::fs::remove_dir_all(dir) {
         Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(Error::File {
             verb: "remove",
-            path: place.to_owned(),
+            path: dir.to_owned(),
             source,
         }),
         _ => Ok(()),
@@ -274,18 +279,18 @@ mod tests {
     fn the_map_is_read_with_whatever_a_path_holds() {
         let text = "16384 /mnt/fast one\n16390 /mnt/two\\\nlines\\\\end\n";
         let found = parse(text);
-        let wanted = [
+        let expected = [
             ("16384", "/mnt/fast one"),
             ("16390", "/mnt/two\nlines\\end"),
         ];
-        let wanted = wanted.map(|(number, place)| (number.to_owned(), PathBuf::from(place)));
-        assert_eq!(found, Places::from(wanted));
+        let expected = expected.map(|(number, dir)| (number.to_owned(), PathBuf::from(dir)));
+        assert_eq!(found, Places::from(expected));
     }
 
     #[test]
     fn they_come_to_where_they_lay_unless_somebody_elses_data_is_there() {
-        let place = tempfile::tempdir().expect("a directory");
-        let path = |name: &str| place.path().join(name);
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name);
         for name in [
             "data/pg_tblspc",
             "own/PG_15_1",
@@ -296,26 +301,26 @@ mod tests {
         }
         std::os::unix::fs::symlink(path("own"), path("data/pg_tblspc/1")).expect("linked");
         std::fs::write(path("file"), "").expect("written");
-        let own = Own {
+        let member = Own {
             word: "restored".to_owned(),
             map: vec![("/theirs".into(), path("free"))],
             replaces: path("data"),
         };
-        let lay = |all: &[(&str, PathBuf)]| {
+        let originals = |all: &[(&str, PathBuf)]| {
             let all = all
                 .iter()
-                .map(|(number, it)| ((*number).to_owned(), it.clone()));
+                .map(|(number, dir)| ((*number).to_owned(), dir.clone()));
             all.collect::<Places>()
         };
-        let good = own.places(lay(&[("1", path("own")), ("2", "/theirs".into())]));
-        let wanted = [("1", "own"), ("2", "free")];
-        let wanted = wanted.map(|(number, name)| (number, within(&path(name), "restored")));
-        assert_eq!(good.expect("two places"), lay(&wanted));
-        let refused = own.places(lay(&[("1", path("other")), ("2", path("file/none"))]));
-        let why = refused.expect_err("refused").to_string();
+        let good = member.places(originals(&[("1", path("own")), ("2", "/theirs".into())]));
+        let expected = [("1", "own"), ("2", "free")];
+        let expected = expected.map(|(number, name)| (number, within(&path(name), "restored")));
+        assert_eq!(good.expect("two places"), originals(&expected));
+        let refused = member.places(originals(&[("1", path("other")), ("2", path("file/none"))]));
+        let reason = refused.expect_err("refused").to_string();
         assert!(
-            why.contains("that holds PG_15_1") && why.contains("file cannot be written"),
-            "{why}"
+            reason.contains("contains PG_15_1") && reason.contains("file is not writable"),
+            "{reason}"
         );
     }
 }

@@ -13,17 +13,17 @@ pub async fn output(command: &mut Command) -> Result<Output> {
     let program = command.as_std().get_program().to_owned();
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await;
-    output.with_context(|| format!("run {}", program.display()))
+    output.with_context(|| format!("could not run {}", program.display()))
 }
 
 /// A command's output, as one problem per line.
-pub fn lines(program: &str, said: &Output) -> Vec<String> {
-    let text = [&said.stdout[..], &said.stderr[..]].concat();
+pub fn lines(program: &str, result: &Output) -> Vec<String> {
+    let text = [&result.stdout[..], &result.stderr[..]].concat();
     let text = String::from_utf8_lossy(&text).into_owned();
     let all: Vec<&str> = text
         .lines()
         .map(str::trim)
-        .filter(|it| !it.is_empty())
+        .filter(|line| !line.is_empty())
         .collect();
     let mut found: Vec<String> = all
         .iter()
@@ -31,10 +31,10 @@ pub fn lines(program: &str, said: &Output) -> Vec<String> {
         .map(|line| format!("{program}: {line}"))
         .collect();
     if all.len() > LINES {
-        found.push(format!("{program}: and {} lines more", all.len() - LINES));
+        found.push(format!("{program}: and {} more lines", all.len() - LINES));
     }
     if found.is_empty() {
-        found.push(format!("{program}: ended with {}", said.status));
+        found.push(format!("{program}: failed with {}", result.status));
     }
     found
 }

@@ -1,7 +1,8 @@
-//! Level start of a verification: a real PostgreSQL from the restored files, for itself, at the target.
+//! The `start` and `replay` verification levels: restores a backup and runs PostgreSQL on it up to
+//! the target.
 //!
-//! The restore is this program's own `restore`, in a process of its own: one that is given up is killed
-//! and leaves nothing that still writes.
+//! Unpacking runs `clusterd-backup restore` as a child process, so an aborted verification can kill
+//! it and leave nothing that still writes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,31 +33,32 @@ const PARAMETERS: [(&str, &str); 3] = [
     ("search_path", "pg_catalog"),
 ];
 
-/// What is tried.
+/// A test restore.
 pub struct Trial<'a> {
-    /// The repository, as it was given.
+    /// The repository arguments, for child processes.
     pub place: &'a Place,
     pub repository: &'a Repository,
     /// From `--timeline`.
     pub timeline: Option<TimelineId>,
     /// From `--parameter`.
     pub parameters: &'a [(String, String)],
-    /// What opens it.
+    /// The decryption arguments, for child processes.
     pub unlock: &'a Unlock,
-    /// From which backup.
+    /// The backup to restore.
     pub backup: &'a Manifest,
-    /// Up to where.
+    /// The recovery target.
     pub target: &'a Target,
-    /// PostgreSQL's programs.
+    /// The directory of the PostgreSQL binaries.
     pub bin_dir: &'a Path,
-    /// The copy, below the scratch directory; not there yet.
+    /// The data directory to create, below the scratch directory.
     pub copy: PathBuf,
-    /// What a running standby held at the target; recovery stops just before it.
+    /// The table digests of a running standby. Recovery stops just before their LSN.
     pub counted: Option<&'a Counted>,
 }
 
 impl Trial<'_> {
-    /// Restores, starts, waits, checks. What it finds is in `findings` even when it is given up.
+    /// Restores the backup, recovers to the target and runs the checks. `findings` keeps partial
+    /// results if the future is cancelled.
     pub async fn run(
         &self,
         began_unix_ms: i64,
@@ -69,7 +71,7 @@ impl Trial<'_> {
         let began = Instant::now();
         let route = self.route().await?;
         let limit = match self.counted {
-            Some(counted) => counted.at,
+            Some(digests) => digests.at,
             None => route.limit(self.repository, false).await?,
         };
         self.unpack(&route).await?;
@@ -78,7 +80,7 @@ impl Trial<'_> {
         findings
             .checked
             .push(format!("restored in {} ms", millis(unpacking)));
-        // Before anything is changed.
+        // Verify the files before recovery changes them.
         self.verify_files(findings).await?;
         let began = Instant::now();
         let prepared = Prepared::new(&self.copy, &route, stop)?;
@@ -91,7 +93,7 @@ impl Trial<'_> {
         recovery.run(self.bin_dir, &mut |_| {}).await?;
         measured.rto_ms = Some(millis(unpacking + began.elapsed()));
         findings.checked.push(format!(
-            "started and at the target in {} ms, at {}",
+            "started and reached the target in {} ms, at {}",
             millis(began.elapsed()),
             stop.end
         ));
@@ -102,14 +104,14 @@ impl Trial<'_> {
         measured.rpo_ms = newest.map(|commit| u64::try_from(began_unix_ms - commit).unwrap_or(0));
         self.open(&mut recovery).await?;
         *postgres = Some(self.ask("SHOW server_version").await?);
-        if let Some(counted) = self.counted {
-            *compared = Some(self.compare(counted).await);
+        if let Some(digests) = self.counted {
+            *compared = Some(self.compare(digests).await);
         }
         self.check_tables(findings).await
     }
 
     async fn route(&self) -> Result<Route> {
-        let wanted = Wanted {
+        let request = Wanted {
             // A running standby is on the newest timeline.
             target: self
                 .counted
@@ -121,12 +123,12 @@ impl Trial<'_> {
             bin_dir: None,
             homes: Homes::Inside,
         };
-        Ok(restore::route(self.repository, wanted).await?)
+        Ok(restore::route(self.repository, request).await?)
     }
 
     async fn unpack(&self, route: &Route) -> Result<()> {
-        let program = std::env::current_exe().context("find this program")?;
-        let mut command = Command::new(program);
+        let binary = std::env::current_exe().context("could not find the clusterd-backup binary")?;
+        let mut command = Command::new(binary);
         command.arg("restore");
         command.args(crate::passed_on(self.place, self.unlock)?);
         command.arg("--into").arg(&self.copy);
@@ -135,11 +137,11 @@ impl Trial<'_> {
             command.arg("--bin-dir").arg(self.bin_dir);
         }
         command.args(["--unpack-only", "--timeline", &route.timeline.0.to_string()]);
-        let said = output(&mut command).await?;
+        let result = output(&mut command).await?;
         ensure!(
-            said.status.success(),
+            result.status.success(),
             "restore: {}",
-            String::from_utf8_lossy(&said.stderr)
+            String::from_utf8_lossy(&result.stderr)
                 .trim()
                 .trim_start_matches("clusterd-backup: ")
         );
@@ -147,17 +149,18 @@ impl Trial<'_> {
     }
 
     async fn verify_files(&self, findings: &mut Findings) -> Result<()> {
-        let program = self.bin_dir.join("pg_verifybackup");
-        if !program.exists() || !self.copy.join("backup_manifest").exists() {
+        let binary = self.bin_dir.join("pg_verifybackup");
+        if !binary.exists() || !self.copy.join("backup_manifest").exists() {
             findings.skipped.push(format!(
-                "{} or the copy's backup_manifest is not there: the files were not compared one by one",
-                program.display()
+                "{} or the copy's backup_manifest is missing: the files were not verified \
+                 individually",
+                binary.display()
             ));
             return Ok(());
         }
         let began = Instant::now();
-        let mut command = Command::new(&program);
-        // What a restore writes and takes away.
+        let mut command = Command::new(&binary);
+        // The files that a restore adds, changes or removes.
         for changed in [
             "postgresql.auto.conf",
             "standby.signal",
@@ -167,18 +170,19 @@ impl Trial<'_> {
         ] {
             command.args(["-i", changed]);
         }
-        let said = output(command.arg(&self.copy)).await?;
-        match said.status.success() {
+        let result = output(command.arg(&self.copy)).await?;
+        match result.status.success() {
             true => findings.checked.push(format!(
                 "pg_verifybackup: each file and the backup's own WAL, in {} ms",
                 millis(began.elapsed())
             )),
-            false => findings.problems.extend(lines("pg_verifybackup", &said)),
+            false => findings.problems.extend(lines("pg_verifybackup", &result)),
         }
         Ok(())
     }
 
-    /// Restarts the copy without network access, with a superuser of ours and without users' defaults.
+    /// Restarts the copy without network access, with a new superuser and without role and database
+    /// settings.
     async fn open(&self, recovery: &mut Recovery) -> Result<()> {
         recovery.disconnect(self.bin_dir).await?;
         let script = self.copy.join("clusterd-verify.sql");
@@ -213,40 +217,40 @@ impl Trial<'_> {
         config
     }
 
-    async fn compare(&self, counted: &Counted) -> Findings {
+    async fn compare(&self, digests: &Counted) -> Findings {
         let began = Instant::now();
         let mut findings = Findings::new(Level::Replay);
-        match counts::of_copy(&self.login(), counted.at).await {
-            Ok(copy) => findings.problems.extend(counted.differences(&copy)),
-            Err(error) => findings.problems.push(format!("count the copy: {error:#}")),
+        match counts::of_copy(&self.login(), digests.at).await {
+            Ok(copy) => findings.problems.extend(digests.differences(&copy)),
+            Err(error) => findings.problems.push(format!("could not count the tables of the copy: {error:#}")),
         }
         findings.checked.push(format!(
             "{}, compared with the standby's at {}",
-            counted.text(),
-            counted.at
+            digests.text(),
+            digests.at
         ));
         findings.end(began.elapsed())
     }
 
     async fn check_tables(&self, findings: &mut Findings) -> Result<()> {
-        let program = self.bin_dir.join("pg_amcheck");
-        if !program.exists() {
+        let binary = self.bin_dir.join("pg_amcheck");
+        if !binary.exists() {
             findings.skipped.push(format!(
-                "{} is not there: tables and indexes were not checked",
-                program.display()
+                "{} is missing: tables and indexes were not checked",
+                binary.display()
             ));
             return Ok(());
         }
         let has = "SELECT count(*)::text FROM pg_available_extensions WHERE name = 'amcheck'";
         if self.ask(has).await? != "1" {
             findings.skipped.push(
-                "the extension amcheck is not installed: tables and indexes were not checked"
+                "the amcheck extension is not installed: tables and indexes were not checked"
                     .to_owned(),
             );
             return Ok(());
         }
         let began = Instant::now();
-        let mut command = Command::new(&program);
+        let mut command = Command::new(&binary);
         command.args(["--all", "--install-missing", "--heapallindexed", "-w"]);
         command.args(["--maintenance-db", DATABASE, "--exclude-database", DATABASE]);
         command
@@ -256,13 +260,13 @@ impl Trial<'_> {
         for variable in ["PGHOSTADDR", "PGSERVICE", "PGOPTIONS"] {
             command.env_remove(variable);
         }
-        let said = output(&mut command).await?;
-        match said.status.success() {
+        let result = output(&mut command).await?;
+        match result.status.success() {
             true => findings.checked.push(format!(
                 "pg_amcheck: every table and B-tree index of every database, in {} ms",
                 millis(began.elapsed())
             )),
-            false => findings.problems.extend(lines("pg_amcheck", &said)),
+            false => findings.problems.extend(lines("pg_amcheck", &result)),
         }
         Ok(())
     }
@@ -274,7 +278,7 @@ impl Trial<'_> {
 
 /// Stops the server of a copy and removes the copy.
 pub async fn clear(bin_dir: &Path, copy: &Path) -> Result<()> {
-    /// A killed process may write for a moment longer.
+    /// A killed process may keep writing briefly.
     const TRIES: u32 = 50;
     recovery::stop(bin_dir, copy, "immediate").await?;
     let mut last = Ok(());
@@ -285,5 +289,5 @@ pub async fn clear(bin_dir: &Path, copy: &Path) -> Result<()> {
         };
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    last.with_context(|| format!("remove the copy in {}", copy.display()))
+    last.with_context(|| format!("could not remove the restored copy in {}", copy.display()))
 }

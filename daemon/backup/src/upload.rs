@@ -1,5 +1,5 @@
-//! One large object, written by a thread that may block and sent in parts. Nothing of it is visible before
-//! the last part; what fails is given up at the store.
+//! Uploads a large object in parts, from a blocking writer. The object is invisible until the last
+//! part is stored, and a failed upload is aborted.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -13,27 +13,27 @@ use tokio::time::Instant;
 use crate::repository::{Put, failed};
 use crate::{Error, Repository};
 
-/// The size of a part of most objects. Judgement: several of them fit into memory, and a slow line sends one
-/// well within the time that a store may be silent.
+/// The default part size. Several parts fit in memory, and a slow link sends one well within the
+/// read timeout.
 const PART: usize = 8 << 20;
 
-/// The same in a directory, which is never asked again: several parts of two pieces at once must not fill the memory.
+/// The part size for a directory, which needs no retries. It is smaller to limit the memory of
+/// concurrent uploads.
 const LOCAL_PART: usize = 1 << 20;
 
-/// The stores take 10,000 parts of one object at most (S3's manual, "multipart upload limits"); room is
-/// left for what compression and encryption add.
+/// Stores accept at most 10,000 parts per object ("multipart upload limits" in the S3 manual). The
+/// margin covers compression and encryption overhead.
 const PARTS: u64 = 9_000;
 
-/// So many parts are under way at once.
 const AT_ONCE: usize = 3;
 
 enum Step {
     Part(Vec<u8>),
-    /// The rest; without it the writer has failed.
+    /// The final part. If it never arrives, the writer has failed.
     Last(Vec<u8>),
 }
 
-/// Where the thread writes to.
+/// Splits its input into upload parts.
 pub(crate) struct Parts {
     to: mpsc::Sender<Step>,
     buffer: Vec<u8>,
@@ -61,17 +61,17 @@ impl Write for Parts {
 impl Parts {
     fn send(&self, step: Step) -> io::Result<()> {
         let sent = self.to.blocking_send(step);
-        sent.map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the upload was given up"))
+        sent.map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the upload was aborted"))
     }
 
-    /// Everything was written.
+    /// Sends the final part, which completes the upload.
     pub fn finish(mut self) -> io::Result<()> {
         let rest = std::mem::take(&mut self.buffer);
         self.send(Step::Last(rest))
     }
 }
 
-/// Not faster than so many bytes a second.
+/// Limits the rate, in bytes per second.
 struct Pace {
     rate: Option<u64>,
     began: Instant,
@@ -86,15 +86,15 @@ impl Pace {
         self.passed += bytes as u64;
         let millis = self.passed.saturating_mul(1000) / rate;
         let due = self.began + Duration::from_millis(millis);
-        // On a thread that may block.
+        // This runs on a blocking thread.
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
     }
 }
 
-/// Stores what `write` writes and finishes. `expected` is about how much that is.
+/// Uploads what `write` writes; it must call `finish`. `expected` is the approximate size in bytes.
 ///
 /// # Errors
-/// What `write` failed with, or the store.
+/// Returns the error of `write` or of the store.
 pub(crate) async fn upload<T: Send + 'static>(
     repository: &Repository,
     name: &str,
@@ -121,7 +121,7 @@ pub(crate) async fn upload<T: Send + 'static>(
             },
         })
     });
-    // The store's own words come first: the writer then only knows that nobody listens.
+    // Report the store's error first: the writer would only see a closed channel.
     let stored = store(repository, name, steps).await?;
     let written = writing.await.map_err(|_| Error::GivenUp("an upload"))??;
     match stored {
@@ -130,7 +130,7 @@ pub(crate) async fn upload<T: Send + 'static>(
     }
 }
 
-/// None when the writer has failed.
+/// Returns `None` if the writer failed.
 async fn store(
     repository: &Repository,
     name: &str,
@@ -159,11 +159,11 @@ async fn store(
         return repository.create_file(name, write).await;
     }
     let path = repository.path(name);
-    let begun = repository
+    let created = repository
         .store()
         .put_multipart_opts(&path, Default::default())
         .await;
-    let mut upload = begun.map_err(failed("store", name))?;
+    let mut upload = created.map_err(failed("store", name))?;
     let outcome = match send(&mut upload, first, steps).await {
         Ok(Some(bytes)) => complete(repository, name, &mut upload, bytes)
             .await
@@ -202,44 +202,44 @@ async fn complete(
     }
 }
 
-/// How much was sent; none when it was not everything. Unit: bytes.
+/// Returns the number of bytes sent, or `None` if the writer failed.
 async fn send(
     upload: &mut Box<dyn MultipartUpload>,
     first: Vec<u8>,
     mut steps: mpsc::Receiver<Step>,
 ) -> object_store::Result<Option<u64>> {
-    let mut under_way = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     let mut sent = 0;
     let mut next = Some(Step::Part(first));
-    let mut is_whole = false;
+    let mut is_complete = false;
     while let Some(step) = next {
         let bytes = match step {
             Step::Part(bytes) => bytes,
             Step::Last(bytes) => {
-                is_whole = true;
+                is_complete = true;
                 bytes
             }
         };
         sent += bytes.len() as u64;
         if !bytes.is_empty() {
-            under_way.spawn(upload.put_part(Bytes::from(bytes).into()));
+            in_flight.spawn(upload.put_part(Bytes::from(bytes).into()));
         }
-        while under_way.len() >= AT_ONCE {
-            joined(&mut under_way).await?;
+        while in_flight.len() >= AT_ONCE {
+            joined(&mut in_flight).await?;
         }
-        next = match is_whole {
+        next = match is_complete {
             true => None,
             false => steps.recv().await,
         };
     }
-    while !under_way.is_empty() {
-        joined(&mut under_way).await?;
+    while !in_flight.is_empty() {
+        joined(&mut in_flight).await?;
     }
-    Ok(is_whole.then_some(sent))
+    Ok(is_complete.then_some(sent))
 }
 
-async fn joined(under_way: &mut JoinSet<object_store::Result<()>>) -> object_store::Result<()> {
-    match under_way.join_next().await {
+async fn joined(in_flight: &mut JoinSet<object_store::Result<()>>) -> object_store::Result<()> {
+    match in_flight.join_next().await {
         Some(Ok(sent)) => sent,
         Some(Err(source)) => Err(object_store::Error::JoinError { source }),
         None => Ok(()),
@@ -251,20 +251,20 @@ mod tests {
     use super::*;
     use crate::Options;
 
-    /// A repository in a directory, at a rate if there is one.
-    fn repository(place: &tempfile::TempDir, max_rate: Option<u64>) -> Repository {
+    /// A directory repository with an optional rate limit.
+    fn repository(dir: &tempfile::TempDir, max_rate: Option<u64>) -> Repository {
         let options = Options {
             max_rate,
             ..Options::default()
         };
-        let place = place.path().display().to_string();
-        Repository::open_with(&place, options).expect("opens")
+        let dir = dir.path().display().to_string();
+        Repository::open_with(&dir, options).expect("opens")
     }
 
     #[tokio::test]
     async fn an_upload_keeps_to_its_rate() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = repository(&place, Some(1 << 20));
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = repository(&dir, Some(1 << 20));
         let began = Instant::now();
         let stored = upload(&repository, "x", 0, |mut parts| {
             for _ in 0..16 {
@@ -279,8 +279,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_writer_that_fails_leaves_nothing() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = repository(&place, None);
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = repository(&dir, None);
         for bytes in [10, 2 * PART + 10] {
             let failed = upload(&repository, "x", 0, move |mut parts| {
                 parts.write_all(&vec![1; bytes]).expect("written");
@@ -289,15 +289,15 @@ mod tests {
             let error = failed.await.expect_err("it failed").to_string();
             assert_eq!(error, "broken");
             assert_eq!(repository.get("x").await.expect("asked"), None);
-            let left = std::fs::read_dir(place.path()).expect("listed").count();
+            let left = std::fs::read_dir(dir.path()).expect("listed").count();
             assert_eq!(left, 0, "parts were left");
         }
     }
 
     #[tokio::test]
     async fn parts_come_together_in_their_order() {
-        let place = tempfile::tempdir().expect("a directory");
-        let repository = repository(&place, None);
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = repository(&dir, None);
         let stored = upload(&repository, "x", 0, |mut parts| {
             for number in 0..3_u8 {
                 parts.write_all(&vec![number; PART - 1]).expect("written");

@@ -1,4 +1,4 @@
-//! `clusterd-backup verify` and `verifications`.
+//! `clusterd-backup verify`: verifies a backup.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,19 +20,19 @@ use crate::counts::{self, Counted};
 use crate::trial::{self, Trial};
 use crate::{Place, TargetFlags, Unlock, who};
 
-/// How long a lease counts after the time limit: the copy is removed within it.
+/// How long the lease outlasts the time limit, to cover the removal of the restored copy.
 const GRACE_MS: i64 = 5 * 60 * 1000;
 
-/// Five times the `archive_timeout` of a cluster that sets none.
+/// Five times the cluster's default `archive_timeout`.
 const ARCHIVED_SOON: Duration = Duration::from_secs(300);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What is verified.
+/// The subject of a verification.
 #[derive(Clone, Copy)]
 struct Wanted<'a> {
     backup: &'a Manifest,
     target: &'a Target,
-    /// What a standby held at the target.
+    /// The table digests of a standby at the target.
     counted: Option<&'a Counted>,
 }
 
@@ -42,59 +42,63 @@ pub struct Flags {
     repository: Place,
     #[command(flatten)]
     unlock: Unlock,
-    /// How far to go; each level includes those before it.
+    /// Set the depth of the verification. Each level includes the earlier ones.
     #[arg(long, value_enum, default_value = "start")]
     level: Depth,
-    /// This backup; without it the newest that was complete before the target.
+    /// Verify this backup. Defaults to the newest that ended before the target.
     #[arg(long)]
     backup: Option<String>,
-    /// Backups of this database (its system identifier) alone.
+    /// Consider only backups of the database with this system identifier.
     #[arg(long)]
     database: Option<u64>,
     #[command(flatten)]
     target: TargetFlags,
-    /// For level replay: how to reach a running standby of the cluster, as its superuser ("host=/var/lib/clusterd/socket
-    /// user=postgres dbname=postgres"). Its replay stands still for a moment; its tables are read as a whole.
+    /// Compare with this running standby at level replay, connecting as a superuser
+    /// ("host=/var/lib/clusterd/socket user=postgres dbname=postgres"). Its replay pauses briefly,
+    /// and all of its tables are read.
     #[arg(long, value_name = "CONNINFO", required_if_eq("level", "replay"))]
     against: Option<String>,
-    /// A directory, absolute, with room for the whole database: the copy is made and removed below it.
+    /// Restore the temporary copy below this absolute path, which needs disk space for the whole
+    /// database.
     #[arg(long)]
     scratch: Option<PathBuf>,
-    /// Where PostgreSQL's programs are.
+    /// Use the PostgreSQL binaries in this directory.
     #[arg(long)]
     bin_dir: Option<PathBuf>,
     /// Set a server parameter in the copy, such as shared_preload_libraries. Repeatable.
     #[arg(long, value_name = "NAME=VALUE", value_parser = crate::recovery::config::parameter)]
     parameter: Vec<(String, String)>,
-    /// Give up after this time ("90s", "30m", "6h").
+    /// Abort after this time ("90s", "30m", "6h").
     #[arg(long, default_value = "6h", value_parser = who::duration)]
     timeout: Duration,
-    /// Who asked for it; without it the user that runs this.
+    /// Record this name as the requester. Defaults to the current user.
     #[arg(long)]
     by: Option<String>,
-    /// Keep the result in the repository.
+    /// Store the result in the repository.
     #[arg(long)]
     keep_result: bool,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Give up, and remove the copy, when standard input ends: whoever started this is gone.
+    /// Abort and remove the copy when standard input is closed, which means that the parent process
+    /// has exited.
     #[arg(long)]
     while_stdin: bool,
-    /// Nobody else uses the scratch directory: what killed verifications left there is removed first.
+    /// Remove the leftovers of killed verifications first. No other process may use the scratch
+    /// directory.
     #[arg(long)]
     clear_scratch: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Depth {
-    /// The backup's objects, by size and hash.
+    /// Check the size and hash of the backup's objects.
     Files,
-    /// The archive from the backup to the target.
+    /// Read the archived WAL from the backup to the target.
     Archive,
-    /// A real PostgreSQL, started from it.
+    /// Restore the backup and start PostgreSQL on it.
     Start,
-    /// Every table, compared with a running standby at the same position (--against).
+    /// Compare every table with a running standby at the same LSN (--against).
     Replay,
 }
 
@@ -114,16 +118,16 @@ impl Flags {
 
 /// Verifies and prints the report.
 pub async fn verify(flags: &Flags) -> Result<ExitCode> {
-    let counted = match (flags.level, &flags.against) {
+    let digests = match (flags.level, &flags.against) {
         (Depth::Replay, Some(against)) => {
             let counting = tokio::time::timeout(flags.timeout, counts::of_standby(against)).await;
-            let counted = counting.context("the time was up while the standby was counted")?;
-            Some(counted.context("count what the standby holds")?)
+            let digests = counting.context("timed out while counting the tables of the standby")?;
+            Some(digests.context("could not count the tables of the standby")?)
         }
         _ => None,
     };
-    let target = match &counted {
-        Some(counted) => Target::Lsn(counted.at),
+    let target = match &digests {
+        Some(digests) => Target::Lsn(digests.at),
         None => crate::target(&flags.target)?,
     };
     let repository = flags.repository.open(&flags.unlock).await?;
@@ -164,19 +168,19 @@ pub async fn verify(flags: &Flags) -> Result<ExitCode> {
         _ => newest,
     });
     report.problems = problems;
-    let mut is_out_of_time = false;
+    let mut timed_out = false;
     if let Some(backup) = chosen {
         report.database = backup.database;
         report.backup = Some(backup.id.clone());
-        let wanted = Wanted {
+        let subject = Wanted {
             backup: &backup,
             target: &target,
-            counted: counted.as_ref(),
+            counted: digests.as_ref(),
         };
-        is_out_of_time = under_lease(flags, &repository, wanted, &mut report).await?;
+        timed_out = under_lease(flags, &repository, subject, &mut report).await?;
     }
     report.ended_unix_ms = now_unix_ms();
-    report.conclude(is_out_of_time);
+    report.conclude(timed_out);
     let kept = match flags.keep_result {
         true => Some(verify::kept::keep(&repository, &report).await),
         false => None,
@@ -186,8 +190,8 @@ pub async fn verify(flags: &Flags) -> Result<ExitCode> {
         false => print!("{}", report.text()),
     }
     if let Some(kept) = kept {
-        let name = kept.context("keep the result")?;
-        eprintln!("Kept as {name}.");
+        let name = kept.context("could not store the verification result")?;
+        eprintln!("Stored the result as {name}.");
     }
     Ok(match report.verdict {
         Verdict::Successful => ExitCode::SUCCESS,
@@ -195,14 +199,14 @@ pub async fn verify(flags: &Flags) -> Result<ExitCode> {
     })
 }
 
-/// Whether the time was up.
+/// Runs the levels under a lease on the backup. Returns whether the time limit expired.
 async fn under_lease(
     flags: &Flags,
     repository: &Repository,
-    wanted: Wanted<'_>,
+    subject: Wanted<'_>,
     report: &mut Report,
 ) -> Result<bool> {
-    let backup = wanted.backup;
+    let backup = subject.backup;
     let limit = i64::try_from(flags.timeout.as_millis()).unwrap_or(i64::MAX / 2);
     let lease = Lease {
         id: format!("verify-{}-{}", report.began_unix_ms, report.id),
@@ -217,11 +221,12 @@ async fn under_lease(
     let taken = holds::take(repository, backup, &lease).await;
     if let Err(error) = &taken {
         eprintln!(
-            "No lease ({}): a prune at this time could remove what is read here.",
+            "Could not take a lease ({}): a concurrent prune could delete the files being \
+             verified.",
             cluster_backup::archive::chain(error)
         );
     }
-    let ended = bounded(flags, repository, wanted, report).await;
+    let ended = bounded(flags, repository, subject, report).await;
     if taken.is_ok() {
         holds::give_back(repository, backup.database, &lease.id).await;
     }
@@ -231,23 +236,23 @@ async fn under_lease(
 async fn bounded(
     flags: &Flags,
     repository: &Repository,
-    wanted: Wanted<'_>,
+    subject: Wanted<'_>,
     report: &mut Report,
 ) -> Result<bool> {
     let Wanted {
         backup,
         target,
-        counted,
-    } = wanted;
-    let trial = match (&flags.scratch, report.level) {
+        counted: digests,
+    } = subject;
+    let test_restore = match (&flags.scratch, report.level) {
         (Some(scratch), Level::Start | Level::Replay) => {
             anyhow::ensure!(
                 scratch.is_absolute(),
-                "--scratch {} is not absolute",
+                "--scratch {} must be an absolute path",
                 scratch.display()
             );
             std::fs::create_dir_all(scratch)
-                .with_context(|| format!("make {}", scratch.display()))?;
+                .with_context(|| format!("could not create {}", scratch.display()))?;
             if flags.clear_scratch {
                 clear_scratch(flags, scratch).await?;
             }
@@ -263,49 +268,50 @@ async fn bounded(
                 bin_dir: flags
                     .bin_dir
                     .as_deref()
-                    .context("--bin-dir is needed to start a PostgreSQL")?,
+                    .context("--bin-dir is required to start PostgreSQL")?,
                 copy: scratch.join(format!("verify-{}", report.id)),
-                counted,
+                counted: digests,
             })
         }
         (None, Level::Start | Level::Replay) => anyhow::bail!(
-            "--scratch is needed for levels start and replay: a directory with room for the whole database"
+            "--scratch is required for levels start and replay: give a directory with disk \
+             space for the whole database"
         ),
         (_, Level::Files | Level::Archive) => None,
     };
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut is_out_of_time = false;
-    let given_up = tokio::select! {
-        () = levels(repository, wanted, trial.as_ref(), report) => None,
+    let mut timed_out = false;
+    let abort_reason = tokio::select! {
+        () = levels(repository, subject, test_restore.as_ref(), report) => None,
         () = tokio::time::sleep(flags.timeout) => {
-            is_out_of_time = true;
-            Some(format!("the time was up after {:?}", flags.timeout))
+            timed_out = true;
+            Some(format!("the verification timed out after {:?}", flags.timeout))
         }
-        _ = interrupt.recv() => Some("it was interrupted".to_owned()),
-        _ = terminate.recv() => Some("it was told to end".to_owned()),
-        () = orphaned(flags.while_stdin) => Some("whoever started it is gone".to_owned()),
+        _ = interrupt.recv() => Some("the verification was interrupted".to_owned()),
+        _ = terminate.recv() => Some("the verification was terminated".to_owned()),
+        () = orphaned(flags.while_stdin) => Some("the verification was aborted because its parent process exited".to_owned()),
     };
-    if let Some(why) = given_up {
-        let level = report.levels.last().map_or(Level::Files, |it| it.level);
-        let where_ = level.as_str();
-        report.problems.push(format!("{why}, in level {where_}"));
+    if let Some(reason) = abort_reason {
+        let level = report.levels.last().map_or(Level::Files, |findings| findings.level);
+        let level_name = level.as_str();
+        report.problems.push(format!("{reason}, in level {level_name}"));
     }
-    if let Some(trial) = &trial
-        && let Err(error) = trial::clear(trial.bin_dir, &trial.copy).await
+    if let Some(test_restore) = &test_restore
+        && let Err(error) = trial::clear(test_restore.bin_dir, &test_restore.copy).await
     {
         report.problems.push(format!("{error:#}"));
     }
-    Ok(is_out_of_time)
+    Ok(timed_out)
 }
 
-/// Resolves when standard input ends; never when that is not asked for.
-pub async fn orphaned(is_asked: bool) {
-    if !is_asked {
+/// Resolves when standard input is closed, or never if `is_enabled` is false.
+pub async fn orphaned(is_enabled: bool) {
+    if !is_enabled {
         return std::future::pending().await;
     }
     let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
-    // A thread of its own: it may stand in its read when everything else is done.
+    // Use a detached thread, because the read may still block when everything else is done.
     std::thread::spawn(move || {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
         drop(sender);
@@ -313,12 +319,12 @@ pub async fn orphaned(is_asked: bool) {
     let _ = receiver.await;
 }
 
-/// Stops and removes what is left of verifications that were killed.
+/// Stops and removes the leftovers of killed verifications.
 async fn clear_scratch(flags: &Flags, scratch: &Path) -> Result<()> {
     let bin_dir = flags.bin_dir.as_deref();
-    let bin_dir = bin_dir.context("--bin-dir is needed to stop a PostgreSQL")?;
+    let bin_dir = bin_dir.context("--bin-dir is required to stop PostgreSQL")?;
     for entry in
-        std::fs::read_dir(scratch).with_context(|| format!("read {}", scratch.display()))?
+        std::fs::read_dir(scratch).with_context(|| format!("could not read {}", scratch.display()))?
     {
         let copy = entry?.path();
         let name = copy.file_name().unwrap_or_default().to_string_lossy();
@@ -330,34 +336,34 @@ async fn clear_scratch(flags: &Flags, scratch: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What the backup holds must fit; WAL that is replayed needs room besides.
+/// Checks that the backup fits. WAL replay needs additional space.
 fn require_room(scratch: &Path, backup: &Manifest) -> Result<()> {
-    let wanted = backup.restored_bytes();
+    let needed = backup.restored_bytes();
     let volume = rustix::fs::statvfs(scratch)
-        .with_context(|| format!("how much room {} has", scratch.display()))?;
+        .with_context(|| format!("could not determine the free disk space in {}", scratch.display()))?;
     let free = volume.f_bavail.saturating_mul(volume.f_frsize);
     anyhow::ensure!(
-        free > wanted,
-        "{} has room for {free} bytes, and {} needs {wanted}",
+        free > needed,
+        "not enough disk space in {}: {free} bytes available, but backup {} needs {needed}",
         scratch.display(),
         backup.id
     );
     Ok(())
 }
 
-/// Every level that was asked for. The first two tell what they find each; nothing is started from files
-/// that are wrong.
+/// Runs the requested levels. The first two run independently, and PostgreSQL is started only if
+/// both pass.
 async fn levels(
     repository: &Repository,
-    wanted: Wanted<'_>,
-    trial: Option<&Trial<'_>>,
+    subject: Wanted<'_>,
+    test_restore: Option<&Trial<'_>>,
     report: &mut Report,
 ) {
-    let Wanted { backup, target, .. } = wanted;
+    let Wanted { backup, target, .. } = subject;
     report.levels.push(Findings::new(Level::Files));
-    let seen = verify::files::look(repository, backup).await;
-    report.measured.bytes += seen.bytes;
-    replace_last(report, seen.findings);
+    let files_result = verify::files::look(repository, backup).await;
+    report.measured.bytes += files_result.bytes;
+    replace_last(report, files_result.findings);
     if report.level < Level::Archive {
         return;
     }
@@ -366,28 +372,28 @@ async fn levels(
         Target::Latest | Target::Time(_) | Target::Xid(_) | Target::Name(_) => None,
     };
     report.levels.push(Findings::new(Level::Archive));
-    if let Some(counted) = wanted.counted {
-        wait_archived(repository, backup, counted.at).await;
+    if let Some(digests) = subject.counted {
+        wait_archived(repository, backup, digests.at).await;
     }
     let found = verify::archive::look(repository, backup, until, &mut report.measured).await;
     replace_last(report, found);
-    let Some(trial) = trial else {
+    let Some(test_restore) = test_restore else {
         return;
     };
-    let is_good = report.levels.iter().all(|it| it.problems.is_empty());
+    let is_good = report.levels.iter().all(|findings| findings.problems.is_empty());
     report.levels.push(Findings::new(Level::Start));
     let Some(findings) = report.levels.last_mut() else {
         return;
     };
     if !is_good {
-        let why = "a level before this one found something wrong: nothing was started";
-        findings.skipped.push(why.to_owned());
+        let reason = "an earlier level found problems, so PostgreSQL was not started";
+        findings.skipped.push(reason.to_owned());
         return;
     }
     let began = Instant::now();
     let began_unix_ms = report.began_unix_ms;
     let mut compared = None;
-    let tried = trial
+    let result = test_restore
         .run(
             began_unix_ms,
             &mut report.measured,
@@ -396,7 +402,7 @@ async fn levels(
             &mut compared,
         )
         .await;
-    if let Err(error) = tried {
+    if let Err(error) = result {
         findings.problems.push(format!("{error:#}"));
     }
     let ended = findings.clone().end(began.elapsed());
@@ -404,8 +410,9 @@ async fn levels(
     report.levels.extend(compared);
 }
 
-/// The segment in which a position lies is archived when it is full, or after `archive_timeout`. Whoever waits has a time
-/// limit of its own; what is missing then is told by the archive's level.
+/// Waits for the segment that contains `at`, which is archived when it is full or after
+/// `archive_timeout`. The caller has its own time limit, and the archive level reports anything
+/// still missing.
 async fn wait_archived(repository: &Repository, backup: &Manifest, at: Lsn) {
     let deadline = Instant::now() + ARCHIVED_SOON;
     while Instant::now() < deadline {
@@ -423,20 +430,4 @@ fn replace_last(report: &mut Report, findings: Findings) {
     if let Some(last) = report.levels.last_mut() {
         *last = findings;
     }
-}
-
-/// Prints the results that were kept.
-pub async fn list(place: &Place, json: bool) -> Result<()> {
-    let reports = verify::kept::list(&place.open(&Unlock { identity: None }).await?).await?;
-    if json {
-        println!("{}", serde_json::to_string_pretty(&reports)?);
-        return Ok(());
-    }
-    for report in &reports {
-        println!("{}", report.line());
-    }
-    if reports.is_empty() {
-        println!("no verification was kept in {}", place.repository);
-    }
-    Ok(())
 }

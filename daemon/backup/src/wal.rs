@@ -1,4 +1,5 @@
-//! Archived WAL: single puts of whole files, under a name that says who and what.
+//! Archives and fetches WAL files. Each is one object, whose name includes the epoch and the
+//! content hash.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,13 +13,13 @@ use crate::names::{self, WalName};
 use crate::streams::{self, Hashing};
 use crate::{Error, Put, Repository};
 
-/// So much of a file is read at once.
+/// The read buffer size.
 const BUFFER: usize = 256 << 10;
 
-/// Stores one file of `pg_wal`. The same content again is a success.
+/// Archives one file from `pg_wal`. Archiving the same content again succeeds.
 ///
 /// # Errors
-/// The file, or the store. Nothing half-written is ever seen.
+/// Fails on a file or store error. A partial object is never visible.
 pub async fn push(
     repository: &Repository,
     database: u64,
@@ -30,15 +31,15 @@ pub async fn push(
         return stanza.push(path).await;
     }
     let key = repository.data_key_of_wal(database).await?;
-    let (from, with) = (path.to_owned(), key.clone());
+    let (from, recipient) = (path.to_owned(), key.clone());
     let packed = tokio::task::spawn_blocking(move || {
         let mut content = Hashing::new(BufReader::with_capacity(BUFFER, File::open(&from)?));
-        let packed = streams::pack(&mut content, with.as_ref())?;
+        let packed = streams::pack(&mut content, recipient.as_ref())?;
         Ok((content.end().hash, packed))
     });
     let (hash, packed) = packed
         .await
-        .map_err(|_| Error::GivenUp("compressing WAL"))?
+        .map_err(|_| Error::GivenUp("WAL compression"))?
         .map_err(|source| Error::File {
             verb: "read",
             path: path.to_owned(),
@@ -49,24 +50,24 @@ pub async fn push(
     repository.put_new(&object, Bytes::from(packed)).await
 }
 
-/// The object that holds a file; none when it was never archived.
+/// The object that holds a WAL file, or `None` if it is not archived.
 ///
 /// # Errors
-/// [`Error::TwoContents`]; the store.
+/// Returns [`Error::ConflictingWal`] if the file has several versions. Also fails on a store error.
 pub async fn find(
     repository: &Repository,
     database: u64,
     name: &WalName,
 ) -> Result<Option<String>, Error> {
     let objects = repository.list(&name.folder(database)).await?;
-    let hashes: BTreeSet<&str> = objects.iter().filter_map(|it| names::hash_of(it)).collect();
+    let hashes: BTreeSet<&str> = objects.iter().filter_map(|object| names::hash_of(object)).collect();
     if hashes.len() > 1 {
         return Err(Error::TwoContents {
             name: name.as_str().to_owned(),
             objects,
         });
     }
-    // One content, stored more than once: by two primaries, or under two data keys.
+    // The same content may be stored more than once, by two primaries or under two data keys.
     if let [_, _, ..] = objects.as_slice() {
         for object in objects.iter().rev() {
             if repository.key_of(object).await.is_ok() {
@@ -77,10 +78,11 @@ pub async fn find(
     Ok(objects.into_iter().next_back())
 }
 
-/// Brings one file back; false when it was never archived.
+/// Fetches one WAL file. Returns false if it is not archived.
 ///
 /// # Errors
-/// Two contents, damage, the store, the file. The destination is there whole or not at all.
+/// Fails on conflicting or damaged objects, or on a store or file error. The destination is created
+/// atomically.
 pub async fn fetch(
     repository: &Repository,
     database: u64,
@@ -101,15 +103,15 @@ pub async fn fetch(
     let hash = names::hash_of(&object).unwrap_or_default().to_owned();
     let temporary = unfinished(to);
     let file = temporary.clone();
-    let took = streams::read_object(repository, &object, Some(&hash), move |content| {
+    let download = streams::read_object(repository, &object, Some(&hash), move |content| {
         copy(content, &file)
     });
-    took.await?;
+    download.await?;
     put_in_place(&temporary, to)?;
     Ok(true)
 }
 
-/// Where a file lies until it is whole.
+/// The temporary path of a file that is being fetched.
 pub fn unfinished(to: &Path) -> PathBuf {
     let mut name = to.as_os_str().to_owned();
     name.push(".fetching");
@@ -118,7 +120,7 @@ pub fn unfinished(to: &Path) -> PathBuf {
 
 pub(crate) fn put_in_place(temporary: &Path, to: &Path) -> Result<(), Error> {
     std::fs::rename(temporary, to).map_err(|source| Error::File {
-        verb: "put in place",
+        verb: "move the fetched file to",
         path: to.to_owned(),
         source,
     })
@@ -142,25 +144,25 @@ fn copy(content: &mut dyn Read, to: &Path) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    struct Room {
-        place: tempfile::TempDir,
+    struct Fixture {
+        temp_dir: tempfile::TempDir,
         repository: Repository,
         name: WalName,
     }
 
-    impl Room {
-        fn new() -> Room {
-            let place = tempfile::tempdir().expect("a directory");
-            let at = place.path().join("repository");
-            Room {
+    impl Fixture {
+        fn new() -> Fixture {
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let at = temp_dir.path().join("repository");
+            Fixture {
                 repository: Repository::open(&at.display().to_string()).expect("opens"),
                 name: WalName::parse("000000020000000000000003").expect("a name"),
-                place,
+                temp_dir,
             }
         }
 
         async fn push(&self, epoch: u64, content: &[u8]) -> Put {
-            let path = self.place.path().join("segment");
+            let path = self.temp_dir.path().join("segment");
             std::fs::write(&path, content).expect("written");
             push(&self.repository, 7, Epoch(epoch), &self.name, &path)
                 .await
@@ -168,7 +170,7 @@ mod tests {
         }
 
         async fn fetch(&self) -> Result<Option<Vec<u8>>, Error> {
-            let to = self.place.path().join("back");
+            let to = self.temp_dir.path().join("back");
             let found = fetch(&self.repository, 7, &self.name, &to).await?;
             Ok(found.then(|| std::fs::read(&to).expect("it is there")))
         }
@@ -176,50 +178,50 @@ mod tests {
 
     #[tokio::test]
     async fn what_was_pushed_comes_back_and_pushing_again_is_a_success() {
-        let room = Room::new();
-        assert_eq!(room.fetch().await.expect("asked"), None);
-        assert_eq!(room.push(3, b"some WAL").await, Put::Stored);
-        assert_eq!(room.push(3, b"some WAL").await, Put::WasThere);
-        // The next primary hands over what it has of the old timeline.
-        assert_eq!(room.push(4, b"some WAL").await, Put::Stored);
+        let fixture = Fixture::new();
+        assert_eq!(fixture.fetch().await.expect("asked"), None);
+        assert_eq!(fixture.push(3, b"some WAL").await, Put::Stored);
+        assert_eq!(fixture.push(3, b"some WAL").await, Put::WasThere);
+        // The next primary archives its copy of the old timeline's segment.
+        assert_eq!(fixture.push(4, b"some WAL").await, Put::Stored);
         assert_eq!(
-            room.fetch().await.expect("asked"),
+            fixture.fetch().await.expect("asked"),
             Some(b"some WAL".to_vec())
         );
     }
 
     #[tokio::test]
     async fn two_contents_are_kept_and_never_merged() {
-        let room = Room::new();
-        room.push(3, b"one").await;
-        room.push(3, b"other").await;
-        let error = room.fetch().await.expect_err("refused").to_string();
+        let fixture = Fixture::new();
+        fixture.push(3, b"one").await;
+        fixture.push(3, b"other").await;
+        let error = fixture.fetch().await.expect_err("refused").to_string();
         assert!(error.contains("two servers"), "{error}");
-        let objects = room.repository.list(&room.name.folder(7)).await;
+        let objects = fixture.repository.list(&fixture.name.folder(7)).await;
         assert_eq!(objects.expect("listed").len(), 2);
     }
 
     #[tokio::test]
     async fn damage_is_found_and_nothing_is_put_in_place() {
-        let room = Room::new();
-        room.push(3, &[b'x'; 10_000]).await;
-        let object = find(&room.repository, 7, &room.name).await.expect("listed");
-        let path = room
-            .place
+        let fixture = Fixture::new();
+        fixture.push(3, &[b'x'; 10_000]).await;
+        let object = find(&fixture.repository, 7, &fixture.name).await.expect("listed");
+        let path = fixture
+            .temp_dir
             .path()
             .join("repository")
             .join(object.expect("one"));
-        let whole = std::fs::read(&path).expect("read");
+        let intact = std::fs::read(&path).expect("read");
         for content in [
             streams::pack([b'y'; 10_000].as_slice(), None).expect("compresses"),
-            whole[..whole.len() / 2].to_vec(),
+            intact[..intact.len() / 2].to_vec(),
             Vec::new(),
             b"no zstd".to_vec(),
         ] {
             std::fs::write(&path, &content).expect("written");
-            let error = room.fetch().await.expect_err("found");
+            let error = fixture.fetch().await.expect_err("found");
             println!("{error}");
-            assert!(!room.place.path().join("back").exists());
+            assert!(!fixture.temp_dir.path().join("back").exists());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Who runs this, and where; and durations as people write them.
+//! Helpers shared by subcommands: the current user and host, restore leases, and duration parsing.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,29 +7,30 @@ use cluster_backup::holds::{self, Lease, now_unix_ms};
 use cluster_backup::{Error, Manifest, Repository, archive};
 use jiff::{Span, SpanRelativeTo};
 
-/// How long a restore is protected from pruning. Unit: milliseconds.
+/// How long a lease protects a restore from pruning, in milliseconds.
 const RESTORE_MS: i64 = 24 * 3600 * 1000;
 
-/// The user's name.
+/// The name of the current user.
 pub fn user() -> String {
-    let said = Command::new("id").arg("-un").output();
-    let name = said.map(|it| String::from_utf8_lossy(&it.stdout).trim().to_owned());
+    let output = Command::new("id").arg("-un").output();
+    let name = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
     match name {
         Ok(name) if !name.is_empty() => name,
         _ => format!("uid {}", rustix::process::getuid().as_raw()),
     }
 }
 
-/// The host's name.
+/// The name of this host.
 pub fn host() -> String {
     let system = rustix::system::uname();
     system.nodename().to_string_lossy().into_owned()
 }
 
-/// A lease for a restore; none, and said so, with credentials that may not write.
+/// Takes a lease for a restore. If it cannot be written, as with read-only credentials, prints a
+/// warning and returns `None`.
 ///
 /// # Errors
-/// The backup was pruned at this moment.
+/// Fails if the backup has just been pruned.
 pub async fn lease_of_restore(
     repository: &Repository,
     backup: &Manifest,
@@ -47,7 +48,8 @@ pub async fn lease_of_restore(
         Err(error @ Error::Refused(_)) => Err(error),
         Err(error) => {
             eprintln!(
-                "No lease ({}): a prune at this time could remove what the restore needs.",
+                "Could not take a lease ({}): a concurrent prune could delete files that the \
+                 restore needs.",
                 archive::chain(&error)
             );
             Ok(None)
@@ -55,13 +57,13 @@ pub async fn lease_of_restore(
     }
 }
 
-/// "90s", "30m", "7d".
+/// Parses a duration such as "90s", "30m" or "7d".
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let why = || format!("`{text}` is no time (like 90s, 30m, 6h, 7d)");
-    let span: Span = text.parse().map_err(|_| why())?;
+    let invalid = || format!("invalid duration `{text}` (expected a value such as 90s, 30m, 6h or 7d)");
+    let span: Span = text.parse().map_err(|_| invalid())?;
     let days = SpanRelativeTo::days_are_24_hours();
-    let exact = span.to_duration(days).map_err(|_| why())?;
-    Duration::try_from(exact).map_err(|_| why())
+    let exact = span.to_duration(days).map_err(|_| invalid())?;
+    Duration::try_from(exact).map_err(|_| invalid())
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
-//! Keys. Content is encrypted to a data key that is made for it: one a backup, one for the WAL that a daemon
-//! archives in its life. The private half of a data key is in the repository, encrypted to each of the
-//! configured recipients in an object of its own, and nowhere else: who writes cannot read.
+//! Envelope encryption keys.
+//!
+//! Content is encrypted to a generated data key: one per backup, and one for the WAL that a daemon
+//! process archives. The private half of a data key exists only in the repository, encrypted
+//! separately for each configured recipient, so a host that writes backups cannot read them.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,7 +22,7 @@ pub struct Recipient {
 }
 
 impl Recipient {
-    /// As it is written.
+    /// The key in its text form.
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -46,17 +48,18 @@ impl FromStr for Recipient {
             .get(..15)
             .is_some_and(|start| start.eq_ignore_ascii_case("AGE-SECRET-KEY-"))
         {
-            // Not shown again.
-            return Err("a private key, which must not be here (its public key: age1…)".to_owned());
+            // Do not echo a private key.
+            return Err("expected a public key (age1…), not a private key".to_owned());
         }
         match text.parse::<x25519::Recipient>() {
-            // Names of objects are made of it: only the one spelling.
+            // Object names contain the key, so only the canonical spelling is accepted.
             Ok(key) if key.to_string() == text => Ok(Recipient {
                 text: text.to_owned(),
                 key,
             }),
             Ok(_) | Err(_) => Err(format!(
-                "`{text}` is no public key of age (age1 and 58 more characters, of `clusterd-backup key generate`)"
+                "`{text}` is not an age public key (expected age1 and 58 more characters, as \
+                 printed by `clusterd-backup key generate`)"
             )),
         }
     }
@@ -74,7 +77,7 @@ impl fmt::Debug for Recipient {
     }
 }
 
-/// Private keys of a reader. `Debug` shows the public ones.
+/// The private keys used for decryption. `Debug` shows only the public keys.
 #[derive(Clone, Default)]
 pub(crate) struct Identities(Vec<(Recipient, x25519::Identity)>);
 
@@ -85,29 +88,29 @@ impl fmt::Debug for Identities {
 }
 
 impl Identities {
-    /// Reads a file as age-keygen writes it: a key a line, `#` begins a comment.
+    /// Reads a file in the format of `age-keygen`: one key per line, with `#` comments.
     ///
     /// # Errors
-    /// The file, or what is in it; nothing of it is shown.
+    /// Fails if the file is unreadable or invalid. The error never quotes its content.
     pub fn read(path: &Path) -> Result<Identities, Error> {
-        let bad = |why: String| Error::BadIdentity {
+        let invalid = |reason: String| Error::BadIdentity {
             path: path.to_owned(),
-            why,
+            reason,
         };
-        let text = secret_file::read(path).map_err(bad)?;
-        let found = parse(&text).map_err(bad)?;
+        let text = secret_file::read(path).map_err(invalid)?;
+        let found = parse(&text).map_err(invalid)?;
         match found.0.is_empty() {
-            true => Err(bad("it holds no private key (AGE-SECRET-KEY-1…)".to_owned())),
+            true => Err(invalid("the file contains no private key (AGE-SECRET-KEY-1…)".to_owned())),
             false => Ok(found),
         }
     }
 
-    /// The private halves.
+    /// The private keys.
     pub fn keys(&self) -> impl Iterator<Item = &x25519::Identity> {
         self.0.iter().map(|(_, key)| key)
     }
 
-    /// The public halves.
+    /// The public keys.
     pub fn public(&self) -> impl Iterator<Item = &Recipient> {
         self.0.iter().map(|(public, _)| public)
     }
@@ -120,9 +123,10 @@ fn parse(text: &str) -> Result<Identities, String> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let identity: x25519::Identity = line.parse().map_err(|why| {
+        let identity: x25519::Identity = line.parse().map_err(|reason| {
             format!(
-                "line {}: {why} (AGE-SECRET-KEY-1…; a file with a passphrase is opened with `age --decrypt` first)",
+                "line {}: {reason} (expected AGE-SECRET-KEY-1…; decrypt a passphrase-protected \
+                 file with `age --decrypt` first)",
                 number + 1
             )
         })?;
@@ -131,10 +135,11 @@ fn parse(text: &str) -> Result<Identities, String> {
     Ok(Identities(found))
 }
 
-/// Makes a pair of keys for a person: a new file that only its owner can read. Answers the public half.
+/// Generates a key pair, writes the private key to a new file with mode 0600, and returns the
+/// public key.
 ///
 /// # Errors
-/// The file, or it is there.
+/// Fails if the file exists or cannot be written.
 pub fn generate(path: &Path) -> Result<Recipient, Error> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt;
@@ -151,90 +156,90 @@ pub fn generate(path: &Path) -> Result<Recipient, Error> {
         file.sync_all()
     };
     attempt().map_err(|source| Error::File {
-        verb: "make",
+        verb: "create",
         path: path.to_owned(),
         source,
     })?;
     Ok(Recipient::of(&identity))
 }
 
-/// As age-keygen writes it.
+/// Formats a key as `age-keygen` does.
 fn document(identity: &x25519::Identity) -> Vec<u8> {
     let public = identity.to_public();
     let private = identity.to_string();
     format!("# public key: {public}\n{}\n", private.expose_secret()).into_bytes()
 }
 
-/// Makes a data key and stores its private half for everybody who may read; it is forgotten here.
+/// Generates a data key, stores its private half for each reader, and returns only the public half.
 ///
 /// # Errors
-/// The store.
+/// Fails on a store error.
 pub(crate) async fn make(
     repository: &Repository,
     database: u64,
     readers: &[Recipient],
 ) -> Result<Recipient, Error> {
     let identity = x25519::Identity::generate();
-    let data = Recipient::of(&identity);
+    let data_key = Recipient::of(&identity);
     for reader in readers {
         wrap(repository, database, &identity, reader).await?;
     }
-    Ok(data)
+    Ok(data_key)
 }
 
-/// Stores the private half of a data key for one reader; the same again is a success.
+/// Stores the private half of a data key, encrypted for one reader. Idempotent.
 pub(crate) async fn wrap(
     repository: &Repository,
     database: u64,
-    data: &x25519::Identity,
+    data_key: &x25519::Identity,
     reader: &Recipient,
 ) -> Result<Put, Error> {
-    let name = names::wrapped_key(database, Recipient::of(data).as_str(), reader.as_str());
-    let wrapped = age::encrypt(reader.key(), &document(data)).map_err(|error| Error::BadKey {
+    let name = names::wrapped_key(database, Recipient::of(data_key).as_str(), reader.as_str());
+    let wrapped = age::encrypt(reader.key(), &document(data_key)).map_err(|error| Error::BadKey {
         name: name.clone(),
-        why: error.to_string(),
+        reason: error.to_string(),
     })?;
     repository.put_new(&name, Bytes::from(wrapped)).await
 }
 
-/// The private half of a data key.
+/// Decrypts the private half of a data key.
 ///
 /// # Errors
-/// [`Error::Locked`] with who could open it; the store; a damaged key.
+/// Returns [`Error::Locked`] if no identity matches. Also fails on a store error or a damaged key.
 pub(crate) async fn open(
     repository: &Repository,
     database: u64,
-    data: &str,
+    data_key: &str,
 ) -> Result<x25519::Identity, Error> {
     for (public, identity) in &repository.identities().0 {
-        let name = names::wrapped_key(database, data, public.as_str());
+        let name = names::wrapped_key(database, data_key, public.as_str());
         let Some(wrapped) = repository.get(&name).await? else {
             continue;
         };
-        let bad = |why: String| Error::BadKey {
+        let invalid = |reason: String| Error::BadKey {
             name: name.clone(),
-            why,
+            reason,
         };
-        let text = age::decrypt(identity, &wrapped).map_err(|error| bad(error.to_string()))?;
-        let text = String::from_utf8(text).map_err(|_| bad("it is no text".to_owned()))?;
-        let found = parse(&text).map_err(bad)?;
+        let text = age::decrypt(identity, &wrapped).map_err(|error| invalid(error.to_string()))?;
+        let text = String::from_utf8(text).map_err(|_| invalid("the key is not valid UTF-8".to_owned()))?;
+        let found = parse(&text).map_err(invalid)?;
         return match found.0.into_iter().next() {
-            Some((public, identity)) if public.as_str() == data => Ok(identity),
-            Some(_) | None => Err(bad("it is another key than its name says".to_owned())),
+            Some((public, identity)) if public.as_str() == data_key => Ok(identity),
+            Some(_) | None => Err(invalid("the key does not match its object name".to_owned())),
         };
     }
-    // For the answer only.
-    let readers = match repository.list(&names::wrapped_keys(database, data)).await {
+    // Only needed for the error message.
+    let readers = match repository.list(&names::wrapped_keys(database, data_key)).await {
         Ok(objects) => objects
             .iter()
-            .filter_map(|it| names::reader_of(it))
+            .filter_map(|object| names::reader_of(object))
             .map(str::to_owned)
             .collect(),
         Err(_) => Vec::new(),
     };
     Err(Error::Locked {
         database,
-        data: data.to_owned(),
+        data: data_key.to_owned(),
         readers,
         given: repository
             .identities()
@@ -244,52 +249,52 @@ pub(crate) async fn open(
     })
 }
 
-/// A data key of a repository, as a check saw it.
+/// The result of trying to decrypt one data key.
 #[derive(Debug)]
 pub struct Checked {
-    /// Of which database.
+    /// System identifier of the database.
     pub database: u64,
-    /// Its public half.
+    /// The public half of the data key.
     pub data: String,
-    /// Whether it can be opened, and why not.
+    /// Whether decryption succeeded.
     pub opened: Result<(), Error>,
 }
 
-/// Tries every data key of every database with the identity that the repository was opened with.
+/// Tries to decrypt every data key of every database with the repository's identities.
 ///
 /// # Errors
-/// The store.
+/// Fails on a store error.
 pub async fn check(repository: &Repository) -> Result<Vec<Checked>, Error> {
     let mut all = Vec::new();
-    for (database, data) in data_keys(repository).await? {
-        let opened = open(repository, database, &data).await.map(drop);
+    for (database, data_key) in data_keys(repository).await? {
+        let opened = open(repository, database, &data_key).await.map(drop);
         all.push(Checked {
             database,
-            data,
+            data: data_key,
             opened,
         });
     }
     Ok(all)
 }
 
-/// Lets one more reader open every data key; says which keys it was stored for now, which were open to it
-/// already, and which cannot be opened with the identity at hand.
+/// Encrypts every data key for another reader. For each key, returns whether it could be decrypted
+/// and whether it was newly stored.
 ///
 /// # Errors
-/// The store.
+/// Fails on a store error.
 pub async fn add(
     repository: &Repository,
     reader: &Recipient,
 ) -> Result<Vec<(Checked, Put)>, Error> {
     let mut all = Vec::new();
-    for (database, data) in data_keys(repository).await? {
-        let (opened, put) = match open(repository, database, &data).await {
+    for (database, data_key) in data_keys(repository).await? {
+        let (opened, put) = match open(repository, database, &data_key).await {
             Ok(identity) => (Ok(()), wrap(repository, database, &identity, reader).await?),
             Err(error) => (Err(error), Put::WasThere),
         };
         let checked = Checked {
             database,
-            data,
+            data: data_key,
             opened,
         };
         all.push((checked, put));
@@ -304,12 +309,12 @@ async fn data_keys(repository: &Repository) -> Result<Vec<(u64, String)>, Error>
             continue;
         };
         let keys = repository.folders(&names::keys(database)).await?;
-        found.extend(keys.into_iter().map(|data| (database, data)));
+        found.extend(keys.into_iter().map(|data_key| (database, data_key)));
     }
     Ok(found)
 }
 
-/// Where a private key is read from, for messages.
+/// Reads an identity file. Without a path, returns no identities.
 pub(crate) fn read_from(path: Option<&PathBuf>) -> Result<Identities, Error> {
     path.map_or_else(|| Ok(Identities::default()), |path| Identities::read(path))
 }

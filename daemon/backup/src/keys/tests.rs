@@ -1,4 +1,4 @@
-//! Encrypted repositories: what goes in comes out with the right key, and with nothing else.
+//! An encrypted repository can be read with the right key, and with no other.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -10,21 +10,21 @@ use crate::names::WalName;
 use crate::restore::{self, Target, Wanted};
 use crate::{Extent, Manifest, Options, manifest, wal};
 
-struct Room {
-    place: tempfile::TempDir,
+struct Fixture {
+    temp_dir: tempfile::TempDir,
     identity: PathBuf,
     recipient: Recipient,
     name: WalName,
 }
 
-impl Room {
-    fn new() -> Room {
-        let place = tempfile::tempdir().expect("a directory");
-        let identity = place.path().join("identity");
+impl Fixture {
+    fn new() -> Fixture {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let identity = temp_dir.path().join("identity");
         let recipient = generate(&identity).expect("made");
         let name = WalName::parse("000000020000000000000003").expect("a name");
-        Room {
-            place,
+        Fixture {
+            temp_dir,
             identity,
             recipient,
             name,
@@ -37,11 +37,11 @@ impl Room {
             identity: identity.map(Path::to_owned),
             ..Options::default()
         };
-        let place = self.place.path().join("repository").display().to_string();
-        Repository::open_with(&place, options).expect("opens")
+        let temp_dir = self.temp_dir.path().join("repository").display().to_string();
+        Repository::open_with(&temp_dir, options).expect("opens")
     }
 
-    /// As a host of the database opens it, new each time.
+    /// Opens the repository as a database host does, with a new WAL data key each time.
     fn writer(&self) -> Repository {
         self.open(std::slice::from_ref(&self.recipient), None)
     }
@@ -51,14 +51,14 @@ impl Room {
     }
 
     async fn push(&self, repository: &Repository, epoch: u64, content: &[u8]) -> Put {
-        let path = self.place.path().join("segment");
+        let path = self.temp_dir.path().join("segment");
         std::fs::write(&path, content).expect("written");
         let pushed = wal::push(repository, 7, Epoch(epoch), &self.name, &path).await;
         pushed.expect("pushed")
     }
 
     async fn fetch(&self, repository: &Repository) -> Result<Option<Vec<u8>>, Error> {
-        let to = self.place.path().join("back");
+        let to = self.temp_dir.path().join("back");
         let _ = std::fs::remove_file(&to);
         let found = wal::fetch(repository, 7, &self.name, &to).await?;
         Ok(found.then(|| std::fs::read(&to).expect("it is there")))
@@ -66,7 +66,7 @@ impl Room {
 
     /// A backup of one small directory and one file too large for a single part.
     async fn backup(&self, repository: &Repository) -> Manifest {
-        let folder = self.place.path().join("copy");
+        let folder = self.temp_dir.path().join("copy");
         std::fs::create_dir_all(&folder).expect("made");
         let mut archive = tar::Builder::new(Vec::new());
         let mut header = tar::Header::new_gnu();
@@ -79,7 +79,7 @@ impl Room {
         }
         let base = archive.into_inner().expect("whole");
         std::fs::write(folder.join("base.tar"), base).expect("written");
-        let facts = Manifest {
+        let template = Manifest {
             format: 0,
             id: "one".to_owned(),
             database: 7,
@@ -95,13 +95,13 @@ impl Room {
             extent: Extent::Full,
             files: Vec::new(),
         };
-        let stored = manifest::store(repository, facts, &folder, &["base.tar".to_owned()]).await;
+        let stored = manifest::store(repository, template, &folder, &["base.tar".to_owned()]).await;
         stored.expect("stored")
     }
 
     async fn restore(&self, repository: &Repository, into: &str) -> Result<PathBuf, Error> {
-        let into = self.place.path().join(into);
-        let asked = Wanted {
+        let into = self.temp_dir.path().join(into);
+        let request = Wanted {
             target: Target::Latest,
             database: None,
             backup: None,
@@ -110,7 +110,7 @@ impl Room {
             bin_dir: None,
             homes: crate::tablespaces::Homes::Inside,
         };
-        let plan = restore::plan(repository, asked).await?;
+        let plan = restore::plan(repository, request).await?;
         restore::perform(repository, &plan).await?;
         Ok(into)
     }
@@ -125,7 +125,7 @@ impl Room {
             }
         }
         let mut found = Vec::new();
-        walk(&self.place.path().join("repository"), &mut found);
+        walk(&self.temp_dir.path().join("repository"), &mut found);
         found.sort();
         found
     }
@@ -147,21 +147,21 @@ fn noise(length: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn wal_comes_back_with_the_key_and_one_run_has_one_data_key() {
-    let room = Room::new();
-    let writer = room.writer();
-    assert_eq!(room.push(&writer, 3, b"some WAL").await, Put::Stored);
-    assert_eq!(room.push(&writer, 3, b"some WAL").await, Put::WasThere);
-    assert_eq!(room.push(&writer, 4, b"some WAL").await, Put::Stored);
+    let fixture = Fixture::new();
+    let writer = fixture.writer();
+    assert_eq!(fixture.push(&writer, 3, b"some WAL").await, Put::Stored);
+    assert_eq!(fixture.push(&writer, 3, b"some WAL").await, Put::WasThere);
+    assert_eq!(fixture.push(&writer, 4, b"some WAL").await, Put::Stored);
     let keys = writer.list(&names::keys(7)).await.expect("listed");
     assert_eq!(keys.len(), 1, "{keys:?}");
-    let back = room.fetch(&room.reader()).await.expect("read");
-    assert_eq!(back.as_deref(), Some(&b"some WAL"[..]));
-    // The next run has a key of its own; the same content under both is one content.
-    assert_eq!(room.push(&room.writer(), 4, b"some WAL").await, Put::Stored);
+    let restored = fixture.fetch(&fixture.reader()).await.expect("read");
+    assert_eq!(restored.as_deref(), Some(&b"some WAL"[..]));
+    // The next process has its own data key. The same content under both keys is not a conflict.
+    assert_eq!(fixture.push(&fixture.writer(), 4, b"some WAL").await, Put::Stored);
     assert_eq!(writer.list(&names::keys(7)).await.expect("listed").len(), 2);
-    let back = room.fetch(&room.reader()).await.expect("read");
-    assert_eq!(back.as_deref(), Some(&b"some WAL"[..]));
-    for object in room.objects() {
+    let restored = fixture.fetch(&fixture.reader()).await.expect("read");
+    assert_eq!(restored.as_deref(), Some(&b"some WAL"[..]));
+    for object in fixture.objects() {
         let content = std::fs::read(&object).expect("read");
         assert!(
             content.starts_with(b"age-encryption.org/v1\n"),
@@ -172,37 +172,37 @@ async fn wal_comes_back_with_the_key_and_one_run_has_one_data_key() {
 
 #[tokio::test]
 async fn a_wrong_or_missing_key_is_told_whose_would_do() {
-    let room = Room::new();
-    room.push(&room.writer(), 3, b"some WAL").await;
-    let other = room.place.path().join("other");
+    let fixture = Fixture::new();
+    fixture.push(&fixture.writer(), 3, b"some WAL").await;
+    let other = fixture.temp_dir.path().join("other");
     let wrong = generate(&other).expect("made");
-    let error = room
-        .fetch(&room.open(&[], Some(&other)))
+    let error = fixture
+        .fetch(&fixture.open(&[], Some(&other)))
         .await
         .expect_err("refused");
     let error = error.to_string();
     assert!(
-        error.contains(room.recipient.as_str()) && error.contains(wrong.as_str()),
+        error.contains(fixture.recipient.as_str()) && error.contains(wrong.as_str()),
         "{error}"
     );
-    let error = room
-        .fetch(&room.writer())
+    let error = fixture
+        .fetch(&fixture.writer())
         .await
         .expect_err("refused")
         .to_string();
     assert!(
-        error.contains(room.recipient.as_str()) && error.contains("--identity"),
+        error.contains(fixture.recipient.as_str()) && error.contains("--identity"),
         "{error}"
     );
-    assert!(!room.place.path().join("back").exists());
+    assert!(!fixture.temp_dir.path().join("back").exists());
 }
 
 #[tokio::test]
 async fn an_encrypted_backup_is_restored_and_a_wrong_key_is_refused_before_anything_is_touched() {
-    let room = Room::new();
-    let stored = room.backup(&room.writer()).await;
-    room.push(&room.writer(), 1, b"some WAL").await;
-    let keys = room
+    let fixture = Fixture::new();
+    let stored = fixture.backup(&fixture.writer()).await;
+    fixture.push(&fixture.writer(), 1, b"some WAL").await;
+    let keys = fixture
         .reader()
         .folders(&names::keys(7))
         .await
@@ -210,14 +210,14 @@ async fn an_encrypted_backup_is_restored_and_a_wrong_key_is_refused_before_anyth
     assert_eq!(keys.len(), 2, "the backup has a key of its own: {keys:?}");
     assert!(keys.contains(&stored.key.clone().expect("encrypted")));
     assert!(stored.object("base.tar").ends_with(".zst.age"));
-    let error = room
-        .restore(&room.writer(), "refused")
+    let error = fixture
+        .restore(&fixture.writer(), "refused")
         .await
         .expect_err("refused");
     assert!(matches!(error, Error::Locked { .. }), "{error}");
-    assert!(!room.place.path().join("refused").exists());
-    let into = room
-        .restore(&room.reader(), "restored")
+    assert!(!fixture.temp_dir.path().join("refused").exists());
+    let into = fixture
+        .restore(&fixture.reader(), "restored")
         .await
         .expect("restored");
     assert_eq!(
@@ -228,56 +228,56 @@ async fn an_encrypted_backup_is_restored_and_a_wrong_key_is_refused_before_anyth
 
 #[tokio::test]
 async fn damage_and_truncation_of_what_is_encrypted_are_found() {
-    let room = Room::new();
-    room.push(&room.writer(), 3, &noise(200_000)).await;
-    let of_wal = |it: &&PathBuf| it.display().to_string().contains("/wal/");
-    let objects = room.objects();
+    let fixture = Fixture::new();
+    fixture.push(&fixture.writer(), 3, &noise(200_000)).await;
+    let of_wal = |path: &&PathBuf| path.display().to_string().contains("/wal/");
+    let objects = fixture.objects();
     let object = objects.iter().find(of_wal).expect("one");
-    let whole = std::fs::read(object).expect("read");
-    let mut flipped = whole.clone();
+    let intact = std::fs::read(object).expect("read");
+    let mut flipped = intact.clone();
     flipped[100_000] ^= 1;
-    let mut header = whole.clone();
+    let mut header = intact.clone();
     header[60] ^= 1;
     let chunk = 200 + 65_536 + 16;
     for content in [
         flipped,
         header,
-        whole[..whole.len() - 1].to_vec(),
-        whole[..chunk.min(whole.len())].to_vec(),
-        whole[..150].to_vec(),
+        intact[..intact.len() - 1].to_vec(),
+        intact[..chunk.min(intact.len())].to_vec(),
+        intact[..150].to_vec(),
         Vec::new(),
-        [&whole[..], b"x"].concat(),
+        [&intact[..], b"x"].concat(),
     ] {
         std::fs::write(object, &content).expect("written");
-        let error = room.fetch(&room.reader()).await.expect_err("found");
+        let error = fixture.fetch(&fixture.reader()).await.expect_err("found");
         println!(
             "{error}: {:?}",
             std::error::Error::source(&error).map(ToString::to_string)
         );
-        assert!(!room.place.path().join("back").exists());
+        assert!(!fixture.temp_dir.path().join("back").exists());
     }
-    std::fs::write(object, &whole).expect("written");
+    std::fs::write(object, &intact).expect("written");
     // A damaged data key.
-    let of_key = |it: &&PathBuf| it.display().to_string().contains("/keys/");
+    let of_key = |path: &&PathBuf| path.display().to_string().contains("/keys/");
     let key = objects.iter().find(of_key).expect("one");
     let mut content = std::fs::read(key).expect("read");
     let last = content.len() - 1;
     content[last] ^= 1;
     std::fs::write(key, &content).expect("written");
-    let error = room.fetch(&room.reader()).await.expect_err("found");
+    let error = fixture.fetch(&fixture.reader()).await.expect_err("found");
     assert!(matches!(error, Error::BadKey { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn a_new_reader_is_added_without_writing_anything_again() {
-    let room = Room::new();
-    room.backup(&room.writer()).await;
-    room.push(&room.writer(), 3, b"some WAL").await;
-    let of_content = |it: &PathBuf| !it.display().to_string().contains("/keys/");
-    let before: Vec<_> = room.objects().into_iter().filter(of_content).collect();
-    let other = room.place.path().join("other");
+    let fixture = Fixture::new();
+    fixture.backup(&fixture.writer()).await;
+    fixture.push(&fixture.writer(), 3, b"some WAL").await;
+    let of_content = |path: &PathBuf| !path.display().to_string().contains("/keys/");
+    let before: Vec<_> = fixture.objects().into_iter().filter(of_content).collect();
+    let other = fixture.temp_dir.path().join("other");
     let second = generate(&other).expect("made");
-    let with_other = || room.open(&[], Some(&other));
+    let with_other = || fixture.open(&[], Some(&other));
     let closed = check(&with_other()).await.expect("checked");
     assert!(closed.len() == 2 && closed.iter().all(|key| key.opened.is_err()));
     let refused = add(&with_other(), &second).await.expect("asked");
@@ -287,7 +287,7 @@ async fn a_new_reader_is_added_without_writing_anything_again() {
             .all(|(key, put)| key.opened.is_err() && *put == Put::WasThere)
     );
     for expected in [Put::Stored, Put::WasThere] {
-        let added = add(&room.reader(), &second).await.expect("added");
+        let added = add(&fixture.reader(), &second).await.expect("added");
         assert!(added.len() == 2, "{added:?}");
         assert!(
             added
@@ -297,21 +297,21 @@ async fn a_new_reader_is_added_without_writing_anything_again() {
     }
     let open = check(&with_other()).await.expect("checked");
     assert!(open.iter().all(|key| key.opened.is_ok()));
-    assert!(room.fetch(&with_other()).await.expect("read").is_some());
-    let after: Vec<_> = room.objects().into_iter().filter(of_content).collect();
+    assert!(fixture.fetch(&with_other()).await.expect("read").is_some());
+    let after: Vec<_> = fixture.objects().into_iter().filter(of_content).collect();
     assert_eq!(before, after);
 }
 
 #[tokio::test]
 async fn what_was_plain_stays_plain_and_is_read_beside_what_is_encrypted() {
-    let room = Room::new();
-    let plain = room.open(&[], None);
-    let stored = room.backup(&plain).await;
-    room.push(&plain, 3, b"some WAL").await;
-    let names: Vec<String> = room
+    let fixture = Fixture::new();
+    let plain = fixture.open(&[], None);
+    let stored = fixture.backup(&plain).await;
+    fixture.push(&plain, 3, b"some WAL").await;
+    let names: Vec<String> = fixture
         .objects()
         .iter()
-        .map(|it| it.display().to_string())
+        .map(|path| path.display().to_string())
         .collect();
     assert!(names.iter().all(|name| !name.contains("age")), "{names:?}");
     assert_eq!(stored.object("base.tar"), "7/backup/one/base.tar.zst");
@@ -321,24 +321,24 @@ async fn what_was_plain_stays_plain_and_is_read_beside_what_is_encrypted() {
         .expect("read")
         .expect("one");
     assert!(!String::from_utf8_lossy(&text).contains("\"key\""));
-    // Encryption was switched on later: a reader without a key still has what is plain.
-    room.push(&room.writer(), 4, b"some WAL").await;
-    assert!(room.fetch(&plain).await.expect("read").is_some());
-    assert!(room.fetch(&room.reader()).await.expect("read").is_some());
-    assert!(room.restore(&plain, "restored").await.is_ok());
+    // After encryption is enabled, a reader without a key can still read the unencrypted objects.
+    fixture.push(&fixture.writer(), 4, b"some WAL").await;
+    assert!(fixture.fetch(&plain).await.expect("read").is_some());
+    assert!(fixture.fetch(&fixture.reader()).await.expect("read").is_some());
+    assert!(fixture.restore(&plain, "restored").await.is_ok());
 }
 
 #[test]
 fn only_keys_are_keys_and_private_ones_are_never_shown() {
-    let place = tempfile::tempdir().expect("a directory");
-    let path = place.path().join("key");
+    let temp_dir = tempfile::tempdir().expect("a directory");
+    let path = temp_dir.path().join("key");
     let public = generate(&path).expect("made");
     assert!(generate(&path).is_err(), "nothing is overwritten");
     let text = std::fs::read_to_string(&path).expect("read");
     let private = text.lines().last().expect("a line");
     assert!(public.as_str().parse::<Recipient>().is_ok());
-    let why = private.parse::<Recipient>().expect_err("refused");
-    assert!(!why.contains(private), "{why}");
+    let reason = private.parse::<Recipient>().expect_err("refused");
+    assert!(!reason.contains(private), "{reason}");
     for bad in [
         "",
         "age1",
@@ -356,7 +356,7 @@ fn only_keys_are_keys_and_private_ones_are_never_shown() {
         error.contains("chmod 0600") && !error.contains(private),
         "{error}"
     );
-    let broken = place.path().join("broken");
+    let broken = temp_dir.path().join("broken");
     std::fs::write(&broken, "# nothing\nAGE-SECRET-KEY-1HUSH\n").expect("written");
     std::fs::set_permissions(&broken, std::fs::Permissions::from_mode(0o600)).expect("set");
     let error = Identities::read(&broken).expect_err("refused").to_string();

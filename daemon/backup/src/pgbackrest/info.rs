@@ -1,4 +1,4 @@
-//! What pgBackRest tells of a stanza, as far as it is read here. Source: `pgbackrest info --output=json` and `repo-ls`.
+//! Parses the JSON output of `pgbackrest info` and `pgbackrest repo-ls`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use crate::manifest::{FORMAT, Manifest, StoredFile};
 use crate::tablespaces::Places;
 use crate::{Error, Extent};
 
-/// Of a backup that was taken without us.
+/// The member name shown for a backup that clusterd did not take.
 const ELSEWHERE: &str = "elsewhere";
 
 #[derive(Debug, Deserialize)]
@@ -37,7 +37,7 @@ pub struct Repo {
 
 #[derive(Debug, Deserialize)]
 pub struct Archive {
-    /// The name of its folder.
+    /// The name of the archive's directory.
     pub id: String,
     pub database: OfDatabase,
 }
@@ -65,7 +65,7 @@ pub struct Backup {
     pub label: String,
     lsn: Option<Range>,
     prior: Option<String>,
-    /// Told only of a backup that is asked for by its name.
+    /// Present only if the backup is selected with `--set`.
     tablespace: Option<Vec<Tablespace>>,
     timestamp: Moments,
 }
@@ -94,7 +94,7 @@ struct Moments {
     stop: i64,
 }
 
-/// An entry of a folder.
+/// A directory entry.
 #[derive(Debug, Deserialize)]
 pub struct Entry {
     #[serde(rename = "type")]
@@ -107,50 +107,50 @@ pub struct Entry {
 }
 
 impl Info {
-    /// Of the one stanza that was asked for.
+    /// Parses the information on the one requested stanza.
     ///
     /// # Errors
-    /// It is no such document.
+    /// Fails if the output is invalid or has no stanza.
     pub fn parse(text: &[u8]) -> Result<Info, Error> {
         let all: Result<Vec<Info>, _> = serde_json::from_slice(text);
         let all = all.map_err(|error| bad(&error.to_string()))?;
         all.into_iter().next().ok_or_else(|| bad("no stanza"))
     }
 
-    /// Where those of the one backup that was asked for lay.
+    /// The original tablespace locations of the backup selected with `--set`.
     pub fn tablespaces(&self) -> Places {
-        let told = self.backup.iter().flat_map(|it| &it.tablespace).flatten();
-        told.map(|it| (it.oid.to_string(), it.destination.clone()))
+        let reported = self.backup.iter().flat_map(|backup| &backup.tablespace).flatten();
+        reported.map(|tablespace| (tablespace.oid.to_string(), tablespace.destination.clone()))
             .collect()
     }
 }
 
-fn bad(why: &str) -> Error {
+fn bad(reason: &str) -> Error {
     Error::BadDocument {
         name: "pgbackrest info".to_owned(),
-        why: why.to_owned(),
+        reason: reason.to_owned(),
     }
 }
 
 impl Backup {
-    /// As our own backups are described; none when it does not tell where its WAL lies.
-    pub fn manifest(&self, of: &Database) -> Option<Manifest> {
+    /// Converts to a manifest. Returns `None` if the backup does not report its WAL range.
+    pub fn manifest(&self, database: &Database) -> Option<Manifest> {
         let lsn = self.lsn.as_ref()?;
-        let noted = |key: &str| self.annotation.get(key);
-        let member = noted("member").and_then(|it| it.parse::<MemberName>().ok());
+        let annotation = |key: &str| self.annotation.get(key);
+        let member = annotation("member").and_then(|value| value.parse::<MemberName>().ok());
         let timeline = u32::from_str_radix(self.archive.stop.get(..8)?, 16).ok()?;
         Some(Manifest {
             format: FORMAT,
             id: self.label.clone(),
-            database: of.system_id,
-            major: of.version.split('.').next()?.parse().ok()?,
+            database: database.system_id,
+            major: database.version.split('.').next()?.parse().ok()?,
             member: member.or_else(|| ELSEWHERE.parse().ok())?,
-            epoch: Epoch(noted("epoch").and_then(|it| it.parse().ok()).unwrap_or(0)),
+            epoch: Epoch(annotation("epoch").and_then(|value| value.parse().ok()).unwrap_or(0)),
             timeline: TimelineId(timeline),
             start: lsn.start.parse::<Lsn>().ok()?,
             end: lsn.stop.parse().ok()?,
             began_unix_ms: self.timestamp.start * 1000,
-            // It tells whole seconds.
+            // pgBackRest reports whole seconds, so round up.
             ended_unix_ms: (self.timestamp.stop + 1) * 1000,
             key: None,
             extent: match &self.prior {
@@ -195,8 +195,8 @@ mod tests {
             "\"prior\":null,",
             "\"prior\":null,\"tablespace\":[{\"destination\":\"/mnt/fast\",\"name\":\"fast\",\"oid\":16384}],",
         );
-        let places = Info::parse(named.as_bytes()).expect("read").tablespaces();
-        assert_eq!(places["16384"], PathBuf::from("/mnt/fast"));
+        let locations = Info::parse(named.as_bytes()).expect("read").tablespaces();
+        assert_eq!(locations["16384"], PathBuf::from("/mnt/fast"));
         assert!(Info::parse(b"[]").is_err() && Info::parse(b"{").is_err());
     }
 }

@@ -1,6 +1,8 @@
-//! A stanza of pgBackRest as a repository, for those who have one: that program takes backups, archives WAL and brings both
-//! back. What it holds is shown in our own layout (`shown`), so the plan of a restore, the search for holes and all lists are
-//! the same code.
+//! Uses an existing pgBackRest stanza as a repository.
+//!
+//! pgBackRest takes the backups, archives WAL and restores both. The `view` module presents the
+//! stanza in this crate's layout, so restore planning, gap detection and listings need no special
+//! cases.
 
 mod info;
 mod shown;
@@ -21,9 +23,9 @@ use info::Info;
 use shown::Listed;
 pub(crate) use shown::Shown;
 
-/// How its place begins; the stanza's name follows.
+/// The prefix of a repository location. The stanza name follows it.
 const SCHEME: &str = "pgbackrest:";
-/// Its exit code when a file of WAL is not in the archive.
+/// The exit code of `archive-get` for a WAL file that is not in the archive.
 const NOT_THERE: i32 = 1;
 /// Status codes of `info` for a stanza that does not exist, and for an error of any other kind.
 const MISSING_STANZA: [u32; 2] = [1, 3];
@@ -35,12 +37,12 @@ const FILE_LIMIT: Duration = Duration::from_secs(100);
 const LIST_LIMIT: Duration = Duration::from_secs(600);
 const BACKUP_LIMIT: Duration = Duration::from_secs(72 * 3600);
 
-/// Whether a repository is one of pgBackRest's.
-pub fn is_place(place: &str) -> bool {
-    place.starts_with(SCHEME)
+/// Whether a repository location names a pgBackRest stanza.
+pub fn is_place(location: &str) -> bool {
+    location.starts_with(SCHEME)
 }
 
-/// A stanza, and the file that says where its repository is.
+/// A pgBackRest stanza and its configuration file.
 #[derive(Clone, Debug)]
 pub struct Stanza {
     name: String,
@@ -48,34 +50,35 @@ pub struct Stanza {
     listed: Listed,
 }
 
-/// A running server that is to be copied.
+/// A running server to back up.
 #[derive(Clone, Debug)]
 pub struct Server {
-    /// Its data directory.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// The folder of its socket.
+    /// The directory of the Unix socket.
     pub socket_dir: PathBuf,
-    /// Its port.
+    /// The port.
     pub port: u16,
     /// A superuser.
     pub user: String,
-    /// Whose it is; kept with the backup.
+    /// The member name, stored as a backup annotation.
     pub member: MemberName,
-    /// Its epoch; the same.
+    /// The epoch, stored as a backup annotation.
     pub epoch: Epoch,
 }
 
 impl Stanza {
-    /// `pgbackrest:NAME`, and pgBackRest's own configuration file if it is not at its usual place.
+    /// Parses `pgbackrest:NAME`. `config` overrides pgBackRest's default configuration file.
     ///
     /// # Errors
-    /// In words: a name that cannot be.
-    pub(crate) fn at(place: &str, config: Option<&Path>) -> Result<Stanza, String> {
-        let name = place.strip_prefix(SCHEME).unwrap_or_default();
-        let is_good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-        if name.is_empty() || !name.bytes().all(is_good) {
+    /// Returns a message if the stanza name is invalid.
+    pub(crate) fn at(location: &str, config: Option<&Path>) -> Result<Stanza, String> {
+        let name = location.strip_prefix(SCHEME).unwrap_or_default();
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        if name.is_empty() || !name.bytes().all(is_valid) {
             return Err(format!(
-                "`{name}` is no name of a stanza ({SCHEME}NAME, with letters, digits, `-`, `_` and `.`)"
+                "invalid stanza name `{name}` (expected {SCHEME}NAME, with letters, digits, \
+                 `-`, `_` and `.`)"
             ));
         }
         Ok(Stanza {
@@ -85,7 +88,8 @@ impl Stanza {
         })
     }
 
-    /// A command without its verb. What not every verb knows is given by the environment.
+    /// The common part of every invocation. Options that some subcommands reject are passed in the
+    /// environment.
     fn command(&self) -> Command {
         let mut command = Command::new("pgbackrest");
         command.arg(format!("--stanza={}", self.name));
@@ -105,10 +109,10 @@ impl Stanza {
         command
     }
 
-    /// Archives a file that lies in `pg_wal`. The same content again is a success.
+    /// Archives a file in `pg_wal`. Archiving the same content again succeeds.
     ///
     /// # Errors
-    /// What pgBackRest said.
+    /// Returns pgBackRest's error.
     pub async fn push(&self, file: &Path) -> Result<Put, Error> {
         let data_dir = file.parent().and_then(Path::parent).unwrap_or(file);
         let mut push = self.of_data(data_dir);
@@ -146,29 +150,29 @@ impl Stanza {
         Ok(Some(info).filter(|info| !MISSING_STANZA.contains(&info.status.code)))
     }
 
-    /// Brings a file of WAL back for the server in whose data directory this runs; none elsewhere: pgBackRest wants to see
-    /// whose WAL it is.
+    /// Fetches a WAL file with `archive-get`. Returns `None` unless the current directory is a data
+    /// directory, which pgBackRest needs to identify the database.
     ///
     /// # Errors
-    /// What pgBackRest said.
+    /// Returns pgBackRest's error.
     pub(crate) async fn fetch(&self, name: &WalName, to: &Path) -> Result<Option<bool>, Error> {
-        let here = std::env::current_dir().unwrap_or_default();
-        if !here.join("global/pg_control").exists() {
+        let current_dir = std::env::current_dir().unwrap_or_default();
+        if !current_dir.join("global/pg_control").exists() {
             return Ok(None);
         }
-        let mut fetch = self.of_data(&here);
+        let mut fetch = self.of_data(&current_dir);
         fetch.arg("archive-get").arg(name.as_str()).arg(to);
-        let said = run(fetch, FILE_LIMIT).await?;
-        match said.status.code() {
+        let output = run(fetch, FILE_LIMIT).await?;
+        match output.status.code() {
             Some(NOT_THERE) => Ok(Some(false)),
-            _ => require(said).map(|_| Some(true)),
+            _ => require(output).map(|_| Some(true)),
         }
     }
 
-    /// Copies a running primary into the repository.
+    /// Backs up a running primary.
     ///
     /// # Errors
-    /// What pgBackRest said.
+    /// Returns pgBackRest's error.
     pub async fn back_up(&self, server: &Server, kind: BackupType) -> Result<(), Error> {
         let mut copy = self.of_data(&server.data_dir);
         copy.arg(format!("--pg1-socket-path={}", server.socket_dir.display()));
@@ -187,43 +191,44 @@ impl Stanza {
         done
     }
 
-    /// Compares every file of the repository with its checksum; what is wrong, a line each.
+    /// Verifies the checksum of every file in the repository, and returns one line per problem.
     ///
     /// # Errors
-    /// What pgBackRest said.
+    /// Returns pgBackRest's error.
     pub(crate) async fn verify(&self) -> Result<Vec<String>, Error> {
         let mut verify = self.command();
         verify.args(["--output=text", "--verbose", "verify"]);
-        // It ends with 0 whatever it finds.
-        let said = require(run(verify, BACKUP_LIMIT).await?)?;
-        let said = String::from_utf8_lossy(&said).into_owned();
-        let lines: Vec<String> = said.lines().map(|line| line.trim().to_owned()).collect();
-        let is_wrong = |line: &String| line.contains("invalid") || line.contains("missing");
+        // `verify` exits with 0 even if it finds damage.
+        let output = require(run(verify, BACKUP_LIMIT).await?)?;
+        let output = String::from_utf8_lossy(&output).into_owned();
+        let lines: Vec<String> = output.lines().map(|line| line.trim().to_owned()).collect();
+        let is_problem = |line: &String| line.contains("invalid") || line.contains("missing");
         match lines.iter().any(|line| line == "status: ok") {
             true => Ok(Vec::new()),
-            false if lines.iter().any(is_wrong) => Ok(lines.into_iter().filter(is_wrong).collect()),
+            false if lines.iter().any(is_problem) => Ok(lines.into_iter().filter(is_problem).collect()),
             false => Ok(vec![format!(
-                "pgbackrest verify says: {}",
+                "pgbackrest verify reported: {}",
                 lines.join("; ")
             )]),
         }
     }
 
-    /// Where the tablespaces of a backup lay.
+    /// The original tablespace locations of a backup.
     ///
     /// # Errors
-    /// What pgBackRest said.
+    /// Returns pgBackRest's error.
     pub(crate) async fn tablespaces(&self, backup: &str) -> Result<Places, Error> {
-        let mut ask = self.command();
-        ask.args(["--output=json", &format!("--set={backup}"), "info"]);
-        let info = Info::parse(&require(run(ask, FILE_LIMIT).await?)?)?;
+        let mut command = self.command();
+        command.args(["--output=json", &format!("--set={backup}"), "info"]);
+        let info = Info::parse(&require(run(command, FILE_LIMIT).await?)?)?;
         Ok(info.tablespaces())
     }
 
-    /// Lays a backup's files down in an empty directory, and its tablespaces where they are to come; recovery is configured elsewhere.
+    /// Restores a backup into an empty directory, and its tablespaces into the given ones. The
+    /// caller configures recovery.
     ///
     /// # Errors
-    /// What pgBackRest said.
+    /// Returns pgBackRest's error.
     pub(crate) async fn restore(
         &self,
         backup: &str,
@@ -231,42 +236,43 @@ impl Stanza {
         tablespaces: &Places,
     ) -> Result<(), Error> {
         let mut restore = self.of_data(into);
-        // It refuses places within a data directory, and one that is not empty: those come there afterwards.
-        let own = into.join(TABLESPACES);
-        let _ = std::fs::remove_dir_all(&own);
-        let mut beside = into.as_os_str().to_owned();
-        beside.push(".tablespaces");
-        let beside = PathBuf::from(beside);
+        // pgBackRest refuses a non-empty data directory, and tablespaces inside it. Those are
+        // restored next to it and moved afterwards.
+        let inner_dir = into.join(TABLESPACES);
+        let _ = std::fs::remove_dir_all(&inner_dir);
+        let mut staging = into.as_os_str().to_owned();
+        staging.push(".tablespaces");
+        let staging = PathBuf::from(staging);
         let (inside, outside): (Places, Places) = tablespaces
             .clone()
             .into_iter()
-            .partition(|(_, place)| place.starts_with(into));
-        let first = inside.keys().map(|it| (it.clone(), beside.join(it)));
-        let first: Places = first.collect();
-        for (number, place) in first.iter().chain(&outside) {
-            restore.arg(format!("--tablespace-map={number}={}", place.display()));
+            .partition(|(_, location)| location.starts_with(into));
+        let staged = inside.keys().map(|oid| (oid.clone(), staging.join(oid)));
+        let staged: Places = staged.collect();
+        for (number, location) in staged.iter().chain(&outside) {
+            restore.arg(format!("--tablespace-map={number}={}", location.display()));
         }
         restore.args([&format!("--set={backup}"), "--type=none", "restore"]);
         let restored = require(run(restore, BACKUP_LIMIT).await?).map(drop);
-        if !first.is_empty() {
-            make_private(&own)?;
+        if !staged.is_empty() {
+            make_private(&inner_dir)?;
         }
-        let moved = first.iter().try_for_each(|(number, from)| {
+        let moved = staged.iter().try_for_each(|(number, from)| {
             std::fs::rename(from, &inside[number]).map_err(|source| Error::File {
                 verb: "move",
                 path: from.clone(),
                 source,
             })
         });
-        let _ = std::fs::remove_dir_all(&beside);
+        let _ = std::fs::remove_dir_all(&staging);
         restored.and(moved)
     }
 
-    /// Deletes full backups that are older than so many days, with what builds on them and their WAL. The newest that is older stays:
-    /// without it the window would not be whole.
+    /// Expires full backups older than `days`, with their dependent backups and WAL. The newest of
+    /// them is kept, because the start of the retention window needs it.
     ///
     /// # Errors
-    /// What pgBackRest said.
+    /// Returns pgBackRest's error.
     pub async fn expire(&self, days: u64) -> Result<(), Error> {
         let mut expire = self.command();
         expire.arg("--repo1-retention-full-type=time");
@@ -295,16 +301,16 @@ async fn run(command: Command, limit: Duration) -> Result<Output, Error> {
     })
 }
 
-fn words(said: &Output) -> String {
-    let text = String::from_utf8_lossy(&said.stderr);
+fn words(output: &Output) -> String {
+    let text = String::from_utf8_lossy(&output.stderr);
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.collect::<Vec<_>>().join("; ")
 }
 
-fn require(said: Output) -> Result<Vec<u8>, Error> {
-    match said.status.success() {
-        true => Ok(said.stdout),
-        false => Err(Error::Refused(format!("pgbackrest: {}", words(&said)))),
+fn require(output: Output) -> Result<Vec<u8>, Error> {
+    match output.status.success() {
+        true => Ok(output.stdout),
+        false => Err(Error::Refused(format!("pgbackrest: {}", words(&output)))),
     }
 }
 

@@ -1,6 +1,6 @@
-//! What a stanza holds, as an object store of our layout that can only be read.
+//! Presents a pgBackRest stanza as a read-only object store in this crate's layout.
 //!
-//! Its WAL has other hashes, which pgBackRest checks itself: the names here say so.
+//! pgBackRest uses different WAL hashes and verifies them itself, which the object names indicate.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,14 +24,14 @@ use super::{FILE_LIMIT, LIST_LIMIT, Stanza, require, run};
 use crate::compress::compress;
 use crate::names::{self, CHECKED_ELSEWHERE, WalName};
 
-/// What was listed counts for so long: one command asks for many names.
+/// How long a listing is cached, because one command looks up many names.
 const KNOWN_FOR: Duration = Duration::from_secs(1);
 
-/// The store.
+/// A read-only view of a stanza.
 #[derive(Clone)]
 pub struct Shown(Stanza);
 
-/// What was listed, and when. Copies share it.
+/// The cached listing, shared between clones.
 #[derive(Clone, Default)]
 pub struct Listed(Arc<Mutex<Option<Known>>>);
 
@@ -41,7 +41,7 @@ struct Known {
 }
 
 impl Listed {
-    /// It has changed.
+    /// Invalidates the cache.
     pub async fn forget(&self) {
         *self.0.lock().await = None;
     }
@@ -64,7 +64,7 @@ struct Object {
 
 enum Content {
     Known(Bytes),
-    /// Its place in the repository.
+    /// A path in the pgBackRest repository.
     Stored(String),
 }
 
@@ -76,7 +76,7 @@ impl fmt::Debug for Shown {
 
 impl fmt::Display for Shown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "stanza {} of pgBackRest", self.0.name)
+        write!(f, "pgBackRest stanza {}", self.0.name)
     }
 }
 
@@ -86,14 +86,14 @@ impl Shown {
     }
 
     async fn objects(&self) -> Result<Arc<Objects>> {
-        let mut known = self.0.listed.0.lock().await;
-        if let Some(known) = &*known
-            && known.at.elapsed() < KNOWN_FOR
+        let mut cached = self.0.listed.0.lock().await;
+        if let Some(cached) = &*cached
+            && cached.at.elapsed() < KNOWN_FOR
         {
-            return Ok(Arc::clone(&known.objects));
+            return Ok(Arc::clone(&cached.objects));
         }
         let objects = Arc::new(self.read().await.map_err(failed)?);
-        *known = Some(Known {
+        *cached = Some(Known {
             at: Instant::now(),
             objects: Arc::clone(&objects),
         });
@@ -112,8 +112,8 @@ impl Shown {
             let backups = info
                 .backup
                 .iter()
-                .filter(|it| it.database.id == database.id);
-            for manifest in backups.filter_map(|it| it.manifest(database)) {
+                .filter(|backup| backup.database.id == database.id);
+            for manifest in backups.filter_map(|backup| backup.manifest(database)) {
                 let text = serde_json::to_vec(&manifest).unwrap_or_default();
                 let object = Object {
                     time: manifest.ended_unix_ms / 1000,
@@ -126,7 +126,7 @@ impl Shown {
             let archives = info
                 .archive
                 .iter()
-                .filter(|it| it.database.id == database.id);
+                .filter(|archive| archive.database.id == database.id);
             for archive in archives {
                 self.read_archive(id, &archive.id, &mut found).await?;
             }
@@ -147,10 +147,10 @@ impl Shown {
             serde_json::from_slice(&require(run(list, LIST_LIMIT).await?)?).map_err(|error| {
                 crate::Error::BadDocument {
                     name: folder.clone(),
-                    why: error.to_string(),
+                    reason: error.to_string(),
                 }
             })?;
-        for (path, entry) in entries.into_iter().filter(|(_, it)| it.kind == "file") {
+        for (path, entry) in entries.into_iter().filter(|(_, entry)| entry.kind == "file") {
             let file = path.rsplit('/').next().unwrap_or(&path);
             let (name, hash) = file.split_once('-').unwrap_or((file, ""));
             let Ok(name) = WalName::parse(name) else {
@@ -171,16 +171,16 @@ impl Shown {
         Ok(())
     }
 
-    /// As a zstd file, whatever it is there.
+    /// The object's content. Stored files are converted to zstd if they use another compression.
     async fn content(&self, object: &Object) -> Result<Bytes, crate::Error> {
-        let place = match &object.content {
+        let repo_path = match &object.content {
             Content::Known(text) => return Ok(text.clone()),
-            Content::Stored(place) => place,
+            Content::Stored(repo_path) => repo_path,
         };
         let mut get = self.0.command();
-        get.args(["repo-get", place]);
+        get.args(["repo-get", repo_path]);
         let content = require(run(get, FILE_LIMIT).await?)?;
-        let file = place.rsplit('/').next().unwrap_or(place);
+        let file = repo_path.rsplit('/').next().unwrap_or(repo_path);
         let mut decoder: Box<dyn Read> = match file.rsplit_once('.') {
             Some((_, "zst")) => return Ok(content.into()),
             Some((_, "gz")) => Box::new(flate2::read::GzDecoder::new(&content[..])),
@@ -194,7 +194,7 @@ impl Shown {
             .and_then(|_| compress(&plain));
         packed
             .map(Bytes::from)
-            .map_err(crate::streams::broken("read", place))
+            .map_err(crate::streams::broken("read", repo_path))
     }
 }
 
@@ -220,7 +220,7 @@ fn failed(error: crate::Error) -> object_store::Error {
 
 fn read_only<T>() -> Result<T> {
     Err(object_store::Error::NotSupported {
-        source: "pgBackRest writes its repository itself".into(),
+        source: "only pgBackRest can write to its repository".into(),
     })
 }
 
@@ -244,7 +244,7 @@ impl ObjectStore for Shown {
             .get(location)
             .ok_or_else(|| object_store::Error::NotFound {
                 path: location.to_string(),
-                source: "it is not in the stanza".into(),
+                source: "not found in the stanza".into(),
             })?;
         let content = self.content(object).await.map_err(failed)?;
         let size = content.len() as u64;
@@ -268,16 +268,16 @@ impl ObjectStore for Shown {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (prefix, own) = (prefix.cloned(), self.clone());
+        let (prefix, view) = (prefix.cloned(), self.clone());
         let listed = async move {
-            let objects = match own.objects().await {
+            let objects = match view.objects().await {
                 Ok(objects) => objects,
                 Err(error) => return vec![Err(error)],
             };
             let within = objects
                 .iter()
-                .filter(|(path, _)| prefix.as_ref().is_none_or(|it| path.prefix_matches(it)));
-            within.map(|(path, it)| Ok(meta(path, it))).collect()
+                .filter(|(path, _)| prefix.as_ref().is_none_or(|prefix| path.prefix_matches(prefix)));
+            within.map(|(path, object)| Ok(meta(path, object))).collect()
         };
         stream::once(listed).flat_map(stream::iter).boxed()
     }

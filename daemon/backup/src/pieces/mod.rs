@@ -1,9 +1,11 @@
-//! The files of a backup on their way into the repository: large ones in pieces, some at a time, each an object that is
-//! compressed and encrypted for itself. What was interrupted goes on with the pieces that are missing.
+//! Uploads the files of a backup in chunks, several at a time. Each chunk is compressed and
+//! encrypted as a separate object, and an interrupted upload resumes with the missing ones.
 //!
-//! A piece that is stored gives its room in the copy free at once: most of a copy never gets to the disk.
+//! A stored chunk is deallocated from the spool file immediately, so most of a backup never reaches
+//! the local disk.
 //!
-//! Which ones are there is noted beside the files, not asked of the store: whoever may only put sees nothing there.
+//! Progress is recorded in the spool directory, because write-only credentials cannot list the
+//! store.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,51 +23,53 @@ use tokio::sync::watch;
 use crate::manifest::{BLOCKS_FORMAT, FORMAT, Manifest, Piece, StoredFile};
 use crate::{Error, Put, Recipient, Repository, names, streams};
 
-/// The size of a piece, unless another was asked for. Judgement: a line of 100 Mbit/s sends one in some seconds, and
-/// little is left for one processor at the end.
+/// The default chunk size, in bytes. A 100 Mbit/s link sends one in a few seconds, and little work
+/// is left for a single CPU at the end.
 pub const PIECE: u64 = 64 << 20;
-/// A backup has about so many pieces at most: they are larger instead. Judgement: a manifest of a megabyte.
+/// The approximate limit on chunks per backup, which keeps the manifest near 1 MB. Larger backups
+/// use larger chunks.
 const MOST: u64 = 5_000;
-/// So many are stored at once: compressing one keeps a processor busy, and while one is made durable another goes on.
+/// Compressing a chunk occupies one CPU, and one chunk can proceed while another is synced.
 const AT_ONCE: usize = 3;
 
-/// How often a file that grows is looked at.
+/// How often the size of a growing file is checked.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// So much of a copy may wait to be stored in a directory. More of it goes to the disk, which then has less time for what
-/// is stored. Judgement: less than a kernel keeps in memory on a host of 16 GB (a tenth), some seconds of work. Unit: bytes.
+/// The limit on spooled bytes that wait to be stored in a directory repository. A larger backlog
+/// would be written back to disk and compete with the upload. This is a few seconds of work, and
+/// less than the dirty pages that a 16 GB host allows (a tenth).
 const MOST_WAITING: u64 = 1 << 30;
 
-/// What is known of a backup on its way, in the folder of its files.
+/// The progress file in the spool directory.
 const NOTE: &str = "clusterd-upload.json";
 
-/// Another one after each start of the host: see proc(5).
+/// Changes at every boot; see proc(5).
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";
 
-/// A backup whose files lie in a folder, and are not all in the repository.
+/// A backup whose spooled files are not all in the repository yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unfinished {
-    /// The repository it goes to.
+    /// The location of the destination repository.
     place: String,
-    /// Who may read it.
+    /// The recipients that the backup is encrypted for.
     readers: Vec<String>,
-    /// Since when this host runs. Nobody has made the copy durable: it counts for so long.
+    /// The host's boot ID. The spool is not synced, so it is valid only until a reboot.
     boot: String,
-    /// What it will be, still without files.
+    /// The manifest, without its file list.
     pub manifest: Manifest,
-    /// The files, and how large they are.
+    /// The name and size of each file.
     files: Vec<(String, u64)>,
-    /// Unit: bytes.
+    /// The chunk size in bytes.
     piece: u64,
-    /// What is stored already, by the names of objects.
+    /// The stored chunks, by object name.
     done: BTreeMap<String, Piece>,
-    /// How much that is, for whoever looks on.
+    /// The stored bytes, for progress reporting.
     #[serde(skip)]
     counter: Arc<AtomicU64>,
 }
 
-/// One object that is to be.
+/// One chunk to upload.
 struct Job {
     file: String,
     object: String,
@@ -73,23 +77,24 @@ struct Job {
     bytes: u64,
 }
 
-/// What was interrupted in this folder, if it is for this repository and all of its files are still there.
-pub fn unfinished(repository: &Repository, folder: &Path) -> Option<Unfinished> {
-    let text = std::fs::read(folder.join(NOTE)).ok()?;
+/// The interrupted upload in a spool directory, if it is for this repository and its files are
+/// intact.
+pub fn unfinished(repository: &Repository, spool: &Path) -> Option<Unfinished> {
+    let text = std::fs::read(spool.join(NOTE)).ok()?;
     let found: Unfinished = serde_json::from_slice(&text).ok()?;
     let is_same = found.place == repository.place()
         && found.readers == readers(repository)
         && found.boot == boot();
-    let is_there = |(file, size): &(String, u64)| {
-        let entry = std::fs::metadata(folder.join(file));
+    let is_available = |(file, size): &(String, u64)| {
+        let entry = std::fs::metadata(spool.join(file));
         entry.is_ok_and(|entry| entry.len() == *size)
     };
-    (is_same && found.files.iter().all(is_there)).then_some(found)
+    (is_same && found.files.iter().all(is_available)).then_some(found)
 }
 
-/// For how long nothing was stored of what was interrupted in this folder; none: nothing was.
-pub fn abandoned_for(folder: &Path) -> Option<Duration> {
-    let changed = std::fs::metadata(folder.join(NOTE)).ok()?.modified().ok()?;
+/// The time since an interrupted upload last made progress, or `None` if the directory has none.
+pub fn abandoned_for(spool: &Path) -> Option<Duration> {
+    let changed = std::fs::metadata(spool.join(NOTE)).ok()?.modified().ok()?;
     Some(changed.elapsed().unwrap_or_default())
 }
 
@@ -103,16 +108,16 @@ fn readers(repository: &Repository) -> Vec<String> {
 }
 
 impl Unfinished {
-    /// A new one, of about so many bytes. The private half of its data key is stored first.
+    /// Starts an upload of about `bytes` bytes. The private half of its data key is stored first.
     ///
     /// # Errors
-    /// The store.
+    /// Fails on a store error.
     pub async fn begin(
         repository: &Repository,
-        facts: Manifest,
+        template: Manifest,
         bytes: u64,
     ) -> Result<Unfinished, Error> {
-        let key = repository.new_data_key(facts.database).await?;
+        let key = repository.new_data_key(template.database).await?;
         Ok(Unfinished {
             place: repository.place().to_owned(),
             readers: readers(repository),
@@ -121,7 +126,7 @@ impl Unfinished {
                 format: FORMAT,
                 key: key.map(|key| key.to_string()),
                 files: Vec::new(),
-                ..facts
+                ..template
             },
             files: Vec::new(),
             piece: repository.piece().max(bytes / MOST).max(1),
@@ -130,13 +135,13 @@ impl Unfinished {
         })
     }
 
-    /// What grows while it is stored. Unit: bytes, before compression.
+    /// A shared counter of the uncompressed bytes stored.
     pub fn counter(&self) -> Arc<AtomicU64> {
         self.counter.store(self.stored_bytes(), Ordering::Relaxed);
         Arc::clone(&self.counter)
     }
 
-    /// How much there is to store, once the copy is whole. Unit: bytes.
+    /// The total bytes to store, known once the files are complete.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|(_, size)| size).sum()
     }
@@ -146,66 +151,69 @@ impl Unfinished {
         self.done.insert(object, piece);
     }
 
-    /// How much is stored already. Unit: bytes, before compression.
+    /// The uncompressed bytes stored so far.
     pub fn stored_bytes(&self) -> u64 {
         self.done.values().map(|piece| piece.bytes).sum()
     }
 
-    /// Stores whole pieces of a file that is still being written, until it is. `hold` says when whoever writes it is too
-    /// far ahead. Only the first `indexed` bytes are touched, because a stored piece is freed.
+    /// Uploads the complete chunks of a file while it is being written. `hold` tells the writer to
+    /// pause when it is too far ahead. Only the first `indexed` bytes are touched, because a stored
+    /// chunk is deallocated.
     ///
     /// # Errors
-    /// The store.
+    /// Fails on a store error.
     pub async fn store_ahead(
         &mut self,
         repository: &Repository,
-        folder: &Path,
+        spool: &Path,
         file: &str,
         is_written: watch::Receiver<bool>,
         hold: &watch::Sender<bool>,
         indexed: &AtomicU64,
     ) -> Result<(), Error> {
         let key = self.key();
-        // One piece must always be whole, or nobody would ever go on.
-        let most_waiting = MOST_WAITING.max(4 * self.piece);
+        // The backlog must fit a complete chunk, or the writer and the upload would wait for each
+        // other.
+        let max_backlog = MOST_WAITING.max(4 * self.piece);
         let is_paced = repository.is_directory() && repository.max_rate().is_none();
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut failure = None;
         let mut number = 0;
-        while failure.is_none() && !*is_written.borrow() || !under_way.is_empty() {
+        while failure.is_none() && !*is_written.borrow() || !in_flight.is_empty() {
             let job = Job {
                 file: file.to_owned(),
                 object: self.manifest.object(&names::piece(file, number)),
                 from: number * self.piece,
                 bytes: self.piece,
             };
-            let length = length(&folder.join(file));
+            let length = length(&spool.join(file));
             if is_paced {
-                let waits = length.saturating_sub(self.stored_bytes());
+                let backlog = length.saturating_sub(self.stored_bytes());
                 hold.send_if_modified(|held| {
-                    let is_over = waits > most_waiting || *held && waits > most_waiting / 2;
+                    let is_over = backlog > max_backlog || *held && backlog > max_backlog / 2;
                     std::mem::replace(held, is_over) != is_over
                 });
             }
-            // One that ends with its first piece is none in pieces.
-            let is_there = length.min(indexed.load(Ordering::Acquire)) > job.from + job.bytes;
-            let is_wanted = failure.is_none() && !*is_written.borrow();
-            if is_there && is_wanted && under_way.len() < at_once(repository) {
+            // Wait for data beyond the chunk: a file that ends with its first chunk is stored
+            // unchunked.
+            let is_available = length.min(indexed.load(Ordering::Acquire)) > job.from + job.bytes;
+            let should_continue = failure.is_none() && !*is_written.borrow();
+            if is_available && should_continue && in_flight.len() < at_once(repository) {
                 number += 1;
                 let key = key.clone();
-                under_way.push(async move {
-                    let stored = one(repository, folder, &job, key).await;
+                in_flight.push(async move {
+                    let stored = one(repository, spool, &job, key).await;
                     stored.map(|(_, piece)| (job, piece))
                 });
                 continue;
             }
             tokio::select! {
-                Some(stored) = under_way.next() => match stored {
+                Some(stored) = in_flight.next() => match stored {
                     Ok((job, piece)) => {
-                        give_free(folder, &job);
+                        give_free(spool, &job);
                         self.put_down(job.object, piece);
                     }
-                    // What is under way besides is not lost.
+                    // Let the other uploads finish, so their progress is kept.
                     Err(error) => drop(failure.get_or_insert(error)),
                 },
                 () = tokio::time::sleep(LOOK) => {}
@@ -214,9 +222,9 @@ impl Unfinished {
         failure.map_or(Ok(()), Err)
     }
 
-    /// What it has come to: the copy is whole now.
-    pub fn describe(&mut self, facts: Manifest, files: &[String], folder: &Path) {
-        let format = if facts.has_blocks() {
+    /// Sets the final manifest fields and file sizes once the files are complete.
+    pub fn describe(&mut self, template: Manifest, files: &[String], spool: &Path) {
+        let format = if template.has_blocks() {
             BLOCKS_FORMAT
         } else {
             FORMAT
@@ -226,11 +234,11 @@ impl Unfinished {
             format,
             key,
             files: Vec::new(),
-            ..facts
+            ..template
         };
         let sized = files
             .iter()
-            .map(|name| (name.clone(), length(&folder.join(name))));
+            .map(|name| (name.clone(), length(&spool.join(name))));
         self.files = sized.collect();
     }
 
@@ -238,18 +246,19 @@ impl Unfinished {
         self.manifest.key.as_deref()?.parse().ok()
     }
 
-    /// Stores what is missing, and the manifest after it. After an error the folder holds all that the next attempt needs.
+    /// Uploads the missing chunks, then the manifest. After an error, the spool directory has
+    /// everything that a retry needs.
     ///
     /// # Errors
-    /// A file, the store, or another backup of this name is there.
+    /// Fails on a file or store error, or if another backup has this ID.
     pub async fn store(
         mut self,
         repository: &Repository,
-        folder: &Path,
+        spool: &Path,
     ) -> Result<Manifest, Error> {
-        // Only what nobody has begun must not be there yet.
-        let is_first = !folder.join(NOTE).exists();
-        self.note(folder)?;
+        // An existing object is a conflict only on the first attempt.
+        let is_first = !spool.join(NOTE).exists();
+        self.note(spool)?;
         let jobs = self.jobs();
         let key = self.key();
         let mut missing = jobs
@@ -257,36 +266,36 @@ impl Unfinished {
             .filter(|job| !self.done.contains_key(&job.object))
             .collect::<Vec<_>>()
             .into_iter();
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut failure = None;
         loop {
             while failure.is_none()
-                && under_way.len() < at_once(repository)
+                && in_flight.len() < at_once(repository)
                 && let Some(job) = missing.next()
             {
                 let key = key.clone();
-                under_way.push(async move { (job, one(repository, folder, job, key).await) });
+                in_flight.push(async move { (job, one(repository, spool, job, key).await) });
             }
-            match under_way.next().await {
+            match in_flight.next().await {
                 None => break,
                 Some((job, Ok((Put::WasThere, _)))) if is_first => {
-                    let why = format!("`{}` is in the repository already", job.object);
-                    failure.get_or_insert(Error::Refused(why));
+                    let reason = format!("`{}` already exists in the repository", job.object);
+                    failure.get_or_insert(Error::Refused(reason));
                 }
-                // Stored by whoever could not note it any more.
+                // An earlier attempt may have stored the chunk without recording it.
                 Some((job, Ok((_, piece)))) => {
                     self.put_down(job.object.clone(), piece);
-                    self.note(folder)?;
-                    give_free(folder, job);
+                    self.note(spool)?;
+                    give_free(spool, job);
                 }
-                // What is under way besides is not lost.
+                // Let the other uploads finish, so their progress is kept.
                 Some((_, Err(error))) => drop(failure.get_or_insert(error)),
             }
         }
-        drop(under_way);
+        drop(in_flight);
         match failure {
             Some(error) => Err(error),
-            None => self.complete(repository, &jobs, is_first, folder).await,
+            None => self.complete(repository, &jobs, is_first, spool).await,
         }
     }
 
@@ -313,7 +322,7 @@ impl Unfinished {
         repository: &Repository,
         jobs: &[Job],
         is_first: bool,
-        folder: &Path,
+        spool: &Path,
     ) -> Result<Manifest, Error> {
         for of_file in jobs.chunk_by(|one, other| one.file == other.file) {
             let pieces = of_file
@@ -326,24 +335,24 @@ impl Unfinished {
         let name = names::of_backup(manifest.database, &manifest.id, names::MANIFEST);
         let text = serde_json::to_vec_pretty(&manifest).map_err(|error| Error::BadManifest {
             name: name.clone(),
-            why: error.to_string(),
+            reason: error.to_string(),
         })?;
         match repository.put_new(&name, text.into()).await? {
             Put::WasThere if is_first => Err(Error::Refused(format!(
-                "a backup named {} is in the repository already",
+                "backup {} already exists in the repository",
                 manifest.id
             ))),
             Put::Stored | Put::WasThere => {
-                let note = folder.join(NOTE);
-                std::fs::remove_file(&note).map_err(file("remove", &note))?;
+                let progress_file = spool.join(NOTE);
+                std::fs::remove_file(&progress_file).map_err(file("remove", &progress_file))?;
                 Ok(manifest)
             }
         }
     }
 
-    /// Whole or not at all: a killed one leaves the note of before.
-    fn note(&self, folder: &Path) -> Result<(), Error> {
-        let (new, path) = (folder.join(format!("{NOTE}.new")), folder.join(NOTE));
+    /// Replaces the progress file atomically, so a killed process leaves the previous one.
+    fn note(&self, spool: &Path) -> Result<(), Error> {
+        let (new, path) = (spool.join(format!("{NOTE}.new")), spool.join(NOTE));
         let text = serde_json::to_vec(self).map_err(|error| Error::Refused(error.to_string()))?;
         let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path));
         written.map_err(file("write", &path))
@@ -352,21 +361,22 @@ impl Unfinished {
 
 fn at_once(repository: &Repository) -> usize {
     match repository.max_rate() {
-        // The rate is that of one.
+        // The rate limit applies to each upload separately.
         Some(_) => 1,
         None => AT_ONCE,
     }
 }
 
-/// What is stored is not read again here. A volume that cannot do it keeps it until the copy is removed.
-fn give_free(folder: &Path, job: &Job) {
-    let Ok(file) = File::options().write(true).open(folder.join(&job.file)) else {
+/// Deallocates a stored chunk. If the file system cannot punch holes, the space is freed with the
+/// spool.
+fn give_free(spool: &Path, job: &Job) {
+    let Ok(file) = File::options().write(true).open(spool.join(&job.file)) else {
         return;
     };
-    let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    // A file in one piece is small, and is removed with the spool.
-    if length(&folder.join(&job.file)) > job.bytes {
-        let _ = rustix::fs::fallocate(&file, how, job.from, job.bytes);
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    // A single-chunk file is small, and is removed with the spool.
+    if length(&spool.join(&job.file)) > job.bytes {
+        let _ = rustix::fs::fallocate(&file, flags, job.from, job.bytes);
     }
 }
 
@@ -376,12 +386,12 @@ fn length(file: &Path) -> u64 {
 
 async fn one(
     repository: &Repository,
-    folder: &Path,
+    spool: &Path,
     job: &Job,
     key: Option<Recipient>,
 ) -> Result<(Put, Piece), Error> {
     let part = streams::Part {
-        path: folder.join(&job.file),
+        path: spool.join(&job.file),
         from: job.from,
         bytes: job.bytes,
     };

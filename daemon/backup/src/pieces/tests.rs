@@ -1,4 +1,4 @@
-//! Pieces: what was stored comes back, and what was interrupted goes on.
+//! Chunked uploads round-trip, and resume after an interruption.
 
 use cluster_core::model::{Epoch, Lsn, TimelineId};
 
@@ -7,7 +7,7 @@ use crate::{Extent, Options, keys, manifest};
 
 const PIECE_HERE: u64 = 1000;
 
-struct Room {
+struct Fixture {
     folder: tempfile::TempDir,
     identity: Option<PathBuf>,
 }
@@ -19,8 +19,8 @@ fn content_of(file: &str) -> Vec<u8> {
     }
 }
 
-impl Room {
-    fn new() -> Room {
+impl Fixture {
+    fn new() -> Fixture {
         let folder = tempfile::tempdir().expect("a directory");
         for inner in ["repository", "files"] {
             std::fs::create_dir(folder.path().join(inner)).expect("made");
@@ -29,18 +29,18 @@ impl Room {
             let path = folder.path().join("files").join(name);
             std::fs::write(path, content_of(name)).expect("written");
         }
-        Room {
+        Fixture {
             folder,
             identity: None,
         }
     }
 
-    fn sealed() -> Room {
-        let mut room = Room::new();
-        let identity = room.folder.path().join("identity");
+    fn sealed() -> Fixture {
+        let mut fixture = Fixture::new();
+        let identity = fixture.folder.path().join("identity");
         keys::generate(&identity).expect("made");
-        room.identity = Some(identity);
-        room
+        fixture.identity = Some(identity);
+        fixture
     }
 
     fn repository(&self) -> Repository {
@@ -52,8 +52,8 @@ impl Room {
             piece: Some(PIECE_HERE),
             ..Options::default()
         };
-        let place = self.folder.path().join("repository").display().to_string();
-        Repository::open_with(&place, options).expect("opens")
+        let location = self.folder.path().join("repository").display().to_string();
+        Repository::open_with(&location, options).expect("opens")
     }
 
     fn files(&self) -> PathBuf {
@@ -61,7 +61,7 @@ impl Room {
     }
 
     async fn begin(&self) -> Unfinished {
-        let facts = Manifest {
+        let template = Manifest {
             format: 0,
             id: "one".to_owned(),
             database: 7,
@@ -78,14 +78,14 @@ impl Room {
             files: Vec::new(),
         };
         let files = ["base.tar", "backup_manifest"].map(str::to_owned);
-        let begun = Unfinished::begin(&self.repository(), facts.clone(), 0).await;
-        let mut begun = begun.expect("begun");
-        begun.describe(facts, &files, &self.files());
-        begun
+        let upload = Unfinished::begin(&self.repository(), template.clone(), 0).await;
+        let mut upload = upload.expect("begun");
+        upload.describe(template, &files, &self.files());
+        upload
     }
 
-    async fn go_on(&self, begun: Unfinished) -> Result<Manifest, Error> {
-        begun.store(&self.repository(), &self.files()).await
+    async fn go_on(&self, upload: Unfinished) -> Result<Manifest, Error> {
+        upload.store(&self.repository(), &self.files()).await
     }
 
     async fn require_whole(&self, stored: &Manifest) {
@@ -93,122 +93,122 @@ impl Room {
         for file in &stored.files {
             let fetched = manifest::fetch(&self.repository(), stored, &file.name, &back).await;
             fetched.expect("fetched");
-            let was = content_of(&file.name);
-            assert!(std::fs::read(&back).expect("read") == was, "{}", file.name);
-            assert_eq!(file.bytes, was.len() as u64);
+            let expected = content_of(&file.name);
+            assert!(std::fs::read(&back).expect("read") == expected, "{}", file.name);
+            assert_eq!(file.bytes, expected.len() as u64);
         }
     }
 }
 
 #[tokio::test]
 async fn a_large_file_comes_back_from_its_pieces_and_a_small_one_is_one_object() {
-    for room in [Room::new(), Room::sealed()] {
-        let stored = room.go_on(room.begin().await).await.expect("stored");
-        let pieces: Vec<usize> = stored.files.iter().map(|it| it.pieces.len()).collect();
+    for fixture in [Fixture::new(), Fixture::sealed()] {
+        let stored = fixture.go_on(fixture.begin().await).await.expect("stored");
+        let pieces: Vec<usize> = stored.files.iter().map(|file| file.pieces.len()).collect();
         assert_eq!(pieces, [5, 0]);
-        room.require_whole(&stored).await;
-        let left = std::fs::read(room.files().join("base.tar")).expect("read");
-        assert_eq!(left, vec![0; 4500], "its room is not free");
-        let listed = room.repository().list("7/backup/one").await;
+        fixture.require_whole(&stored).await;
+        let left = std::fs::read(fixture.files().join("base.tar")).expect("read");
+        assert_eq!(left, vec![0; 4500], "the stored chunks were not deallocated");
+        let listed = fixture.repository().list("7/backup/one").await;
         assert_eq!(listed.expect("listed").len(), 5 + 1 + 1);
-        assert!(unfinished(&room.repository(), &room.files()).is_none());
+        assert!(unfinished(&fixture.repository(), &fixture.files()).is_none());
     }
 }
 
 #[tokio::test]
 async fn what_was_interrupted_goes_on_with_what_is_missing() {
-    for room in [Room::new(), Room::sealed()] {
-        let begun = room.begin().await;
-        let place = |piece: &str| {
-            let object = begun.manifest.object(piece);
-            room.folder.path().join("repository").join(object)
+    for fixture in [Fixture::new(), Fixture::sealed()] {
+        let upload = fixture.begin().await;
+        let object_path = |piece: &str| {
+            let object = upload.manifest.object(piece);
+            fixture.folder.path().join("repository").join(object)
         };
-        let (first, blocked) = (place("base.tar.0000"), place("base.tar.0003"));
+        let (first, blocked) = (object_path("base.tar.0000"), object_path("base.tar.0003"));
         std::fs::create_dir_all(&blocked).expect("made");
-        let failed = room.go_on(begun).await.expect_err("it is in the way");
+        let failed = fixture.go_on(upload).await.expect_err("a directory blocks the object");
         assert!(failed.to_string().contains("base.tar.0003"), "{failed}");
 
-        let noted = unfinished(&room.repository(), &room.files()).expect("noted");
-        assert!(noted.stored_bytes() >= 3 * PIECE_HERE, "{noted:?}");
+        let saved = unfinished(&fixture.repository(), &fixture.files()).expect("noted");
+        assert!(saved.stored_bytes() >= 3 * PIECE_HERE, "{saved:?}");
         let changed = || {
             let entry = std::fs::metadata(&first).expect("there");
             entry.modified().expect("a time")
         };
         let before = changed();
         std::fs::remove_dir(&blocked).expect("removed");
-        let stored = room.go_on(noted).await.expect("stored");
-        room.require_whole(&stored).await;
-        assert_eq!(changed(), before, "it was sent again");
+        let stored = fixture.go_on(saved).await.expect("stored");
+        fixture.require_whole(&stored).await;
+        assert_eq!(changed(), before, "the chunk was uploaded again");
     }
 }
 
 #[tokio::test]
 async fn an_interrupted_one_is_left_alone_when_others_may_read_now_and_after_a_start_of_the_host() {
-    let room = Room::sealed();
-    let begun = room.begin().await;
-    begun.note(&room.files()).expect("noted");
-    assert!(unfinished(&room.repository(), &room.files()).is_some());
-    let note = room.files().join(NOTE);
-    let noted = std::fs::read_to_string(&note).expect("read");
-    let of_before = noted.replace(boot().trim(), "another start of this host");
+    let fixture = Fixture::sealed();
+    let upload = fixture.begin().await;
+    upload.note(&fixture.files()).expect("noted");
+    assert!(unfinished(&fixture.repository(), &fixture.files()).is_some());
+    let note = fixture.files().join(NOTE);
+    let saved = std::fs::read_to_string(&note).expect("read");
+    let of_before = saved.replace(boot().trim(), "another boot ID");
     std::fs::write(&note, of_before).expect("written");
-    assert!(unfinished(&room.repository(), &room.files()).is_none());
-    std::fs::write(&note, noted).expect("written");
-    let other = Room {
+    assert!(unfinished(&fixture.repository(), &fixture.files()).is_none());
+    std::fs::write(&note, saved).expect("written");
+    let other = Fixture {
         identity: None,
-        ..room
+        ..fixture
     };
     assert!(unfinished(&other.repository(), &other.files()).is_none());
 }
 
-/// A piece may be larger than what may wait, and whoever is held writes nothing that would make it whole.
+/// A chunk may be larger than the backlog limit, and a paused writer could never complete it.
 #[tokio::test]
 async fn nobody_is_held_before_there_is_something_to_store() {
-    let room = Room::new();
-    let (repository, files) = (room.repository(), room.files());
-    let mut begun = room.begin().await;
-    begun.piece = 2 * MOST_WAITING;
+    let fixture = Fixture::new();
+    let (repository, files) = (fixture.repository(), fixture.files());
+    let mut upload = fixture.begin().await;
+    upload.piece = 2 * MOST_WAITING;
     let copy = std::fs::File::create(files.join("base.tar")).expect("made");
-    // Without a byte on the disk.
+    // A sparse file.
     copy.set_len(2 * MOST_WAITING - 1).expect("made longer");
     let (written, is_written) = watch::channel(false);
     let (hold, is_held) = watch::channel(false);
     let indexed = AtomicU64::new(u64::MAX);
-    let ahead = begun.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
-    let looked = async {
+    let ahead = upload.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
+    let finish = async {
         tokio::time::sleep(3 * LOOK).await;
         written.send_replace(true);
     };
-    let (ahead, ()) = tokio::join!(ahead, looked);
-    ahead.expect("nothing was to do");
+    let (ahead, ()) = tokio::join!(ahead, finish);
+    ahead.expect("nothing to upload");
     assert!(!*is_held.borrow());
 }
 
 #[tokio::test]
 async fn pieces_are_stored_while_the_file_is_still_written() {
-    for room in [Room::new(), Room::sealed()] {
-        let (repository, files) = (room.repository(), room.files());
-        let whole = content_of("base.tar");
-        let mut begun = room.begin().await;
-        let facts = begun.manifest.clone();
-        // Three pieces and a little, and then nothing more for a while.
-        std::fs::write(files.join("base.tar"), &whole[..3100]).expect("written");
+    for fixture in [Fixture::new(), Fixture::sealed()] {
+        let (repository, files) = (fixture.repository(), fixture.files());
+        let content = content_of("base.tar");
+        let mut upload = fixture.begin().await;
+        let template = upload.manifest.clone();
+        // Three chunks and a little more, after which the writer stalls.
+        std::fs::write(files.join("base.tar"), &content[..3100]).expect("written");
         let (written, is_written) = watch::channel(false);
         let (hold, _) = watch::channel(false);
         let indexed = AtomicU64::new(u64::MAX);
-        let ahead = begun.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
-        let there = async {
+        let ahead = upload.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
+        let wait_for_chunks = async {
             while repository.list("7/backup/one").await.expect("listed").len() < 3 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             written.send_replace(true);
         };
-        let (ahead, ()) = tokio::join!(ahead, there);
+        let (ahead, ()) = tokio::join!(ahead, wait_for_chunks);
         ahead.expect("stored");
-        std::fs::write(files.join("base.tar"), &whole).expect("written");
-        begun.describe(facts, &["base.tar".to_owned()], &files);
-        assert_eq!(begun.stored_bytes(), 3 * PIECE_HERE);
-        let stored = room.go_on(begun).await.expect("stored");
-        room.require_whole(&stored).await;
+        std::fs::write(files.join("base.tar"), &content).expect("written");
+        upload.describe(template, &["base.tar".to_owned()], &files);
+        assert_eq!(upload.stored_bytes(), 3 * PIECE_HERE);
+        let stored = fixture.go_on(upload).await.expect("stored");
+        fixture.require_whole(&stored).await;
     }
 }

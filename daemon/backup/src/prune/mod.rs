@@ -1,7 +1,9 @@
-//! Pruning: what the plan lets go is deleted, in an order in which nothing half-deleted looks whole.
+//! Deletes what a retention plan selects, in an order that never leaves a partly deleted backup
+//! looking complete.
 //!
-//! First the record of it, then manifests, then files, then WAL, then the data keys of the backups. A key that an
-//! interrupted pruning has left is found by the record, and goes with the next one.
+//! The prune record is written first. Then manifests, backup files, WAL and data keys are deleted,
+//! in that order. The next run uses the record to find the keys that an interrupted run left
+//! behind.
 
 use std::collections::BTreeSet;
 
@@ -16,64 +18,65 @@ use crate::restore::moment;
 use crate::retention::{Parts, Plan, Policy, Stock};
 use crate::{Error, Put, Repository, manifest, stream};
 
-/// The version of this document.
+/// The format version of [`Record`].
 const FORMAT: u32 = 1;
 
-/// What was deleted, by whom and by which rule; put before anything is.
+/// The record of a prune run, written before anything is deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
-    /// The version of this document.
+    /// The format version.
     pub format: u32,
-    /// Unix time in milliseconds.
+    /// The time of the run, in Unix milliseconds.
     pub at_unix_ms: i64,
-    /// Who, and where.
+    /// The user and host that ran it.
     pub by: String,
-    /// The rule.
+    /// The retention policy.
     pub policy: Policy,
-    /// The backups, as they were.
+    /// The manifests of the deleted backups.
     pub backups: Vec<Manifest>,
-    /// Given-up ones whose parts went.
+    /// The IDs of the aborted backups whose files were deleted.
     pub parts: Vec<String>,
-    /// The files of WAL.
+    /// The deleted WAL files.
     pub wal: Vec<String>,
 }
 
-/// Reads everything of one database.
+/// Lists everything that the repository holds for one database.
 ///
 /// # Errors
-/// The store; a manifest, a pin or a lease that cannot be read: what it needs is not known then.
+/// Fails on a store error, or on an unreadable manifest, pin or lease, because what it needs is
+/// then unknown.
 pub async fn stock(repository: &Repository, database: u64) -> Result<Stock, Error> {
-    let mut stock = Stock::default();
+    let mut inventory = Stock::default();
     for id in repository.folders(&names::backups(database)).await? {
         match manifest::read(repository, database, &id).await? {
-            Some(manifest) => stock.backups.push(manifest),
-            // Of a backup that was pruned a directory keeps the empty folder.
-            None => stock.parts.extend(parts(repository, database, id).await?),
+            Some(manifest) => inventory.backups.push(manifest),
+            // A directory repository keeps the empty directory of a pruned backup.
+            None => inventory.parts.extend(parts(repository, database, id).await?),
         }
     }
-    stock.archive = Archive::read(repository, database).await?;
-    stock.size = stock.archive.segment_size(repository).await?;
-    stock.pieces = stream::list(repository, database).await?;
-    stock.pins = holds::pins(repository, database).await?;
-    stock.leases = holds::leases(repository, database).await?;
-    stock.orphans = orphans(repository, database, &stock).await?;
-    Ok(stock)
+    inventory.archive = Archive::read(repository, database).await?;
+    inventory.size = inventory.archive.segment_size(repository).await?;
+    inventory.pieces = stream::list(repository, database).await?;
+    inventory.pins = holds::pins(repository, database).await?;
+    inventory.leases = holds::leases(repository, database).await?;
+    inventory.orphans = orphans(repository, database, &inventory).await?;
+    Ok(inventory)
 }
 
-/// Data keys that are still there of backups that are not, by the records of what was pruned. A key that no record names
-/// may be of a backup that is being taken.
+/// The remaining data keys of backups that the prune records list as deleted. A key that no record
+/// names may belong to a backup in progress.
 async fn orphans(
     repository: &Repository,
     database: u64,
-    stock: &Stock,
+    inventory: &Stock,
 ) -> Result<Vec<String>, Error> {
     let mut unused: BTreeSet<String> = BTreeSet::new();
     unused.extend(repository.folders(&names::keys(database)).await?);
-    let used = stock.backups.iter().filter_map(|it| it.key.as_deref());
-    let objects = stock.archive.objects.values().flatten();
-    let objects = objects.chain(stock.parts.iter().flat_map(|it| &it.objects));
-    for key in used.chain(objects.filter_map(|it| names::data_key(it))) {
+    let used = inventory.backups.iter().filter_map(|backup| backup.key.as_deref());
+    let objects = inventory.archive.objects.values().flatten();
+    let objects = objects.chain(inventory.parts.iter().flat_map(|incomplete| &incomplete.objects));
+    for key in used.chain(objects.filter_map(|object| names::data_key(object))) {
         unused.remove(key);
     }
     let mut found = BTreeSet::new();
@@ -86,12 +89,12 @@ async fn orphans(
         };
         let record: Record = serde_json::from_slice(&text).map_err(|error| Error::BadDocument {
             name: name.clone(),
-            why: error.to_string(),
+            reason: error.to_string(),
         })?;
-        let keys = record.backups.into_iter().filter_map(|it| it.key);
+        let keys = record.backups.into_iter().filter_map(|backup| backup.key);
         for key in keys.filter(|key| unused.contains(key)) {
             let wrapped = names::wrapped_keys(database, &key);
-            // In a directory the empty folder stays.
+            // A directory repository keeps the empty directory.
             if !repository.list(&wrapped).await?.is_empty() {
                 found.insert(key);
             }
@@ -115,35 +118,36 @@ async fn parts(repository: &Repository, database: u64, id: String) -> Result<Opt
     }))
 }
 
-/// Deletes what the plan says; tells how many objects that were.
+/// Carries out a plan and returns the number of deleted objects.
 ///
 /// # Errors
-/// The store; somebody began to use one of the backups: what was taken away of it is put back.
+/// Fails on a store error, or if a new lease appears. In that case the deleted manifests are
+/// restored.
 pub async fn perform(
     repository: &Repository,
     database: u64,
-    stock: &Stock,
+    inventory: &Stock,
     plan: &Plan,
     record: Record,
 ) -> Result<usize, Error> {
     put_record(repository, database, &record).await?;
-    let known: Vec<&Lease> = stock.leases.iter().collect();
+    let known_leases: Vec<&Lease> = inventory.leases.iter().collect();
     let mut texts = Vec::new();
-    // The newest first: what builds on another goes before it.
+    // Newest first, so that a backup is deleted before its parent.
     for id in plan.backups.iter().rev() {
         let name = names::of_backup(database, id, names::MANIFEST);
         texts.push((name.clone(), repository.get(&name).await?));
         repository.delete(&name).await?;
     }
     let now = holds::leases(repository, database).await?;
-    if let Some(new) = now.iter().find(|lease| !known.contains(lease)) {
+    if let Some(new) = now.iter().find(|lease| !known_leases.contains(lease)) {
         for (name, text) in texts.into_iter().rev() {
             if let Some(text) = text {
                 repository.put_new(&name, text).await?;
             }
         }
         return Err(Error::Refused(format!(
-            "{} by {} has begun meanwhile: nothing was pruned, try again",
+            "{} by {} started during pruning: nothing was pruned, try again",
             new.what, new.by
         )));
     }
@@ -159,7 +163,7 @@ pub async fn perform(
         deleted += 1;
     }
     for name in &plan.wal {
-        for object in stock.archive.objects.get(name).into_iter().flatten() {
+        for object in inventory.archive.objects.get(name).into_iter().flatten() {
             repository.delete(object).await?;
             deleted += 1;
         }
@@ -170,7 +174,7 @@ pub async fn perform(
             deleted += 1;
         }
     }
-    for lease in &stock.leases {
+    for lease in &inventory.leases {
         if lease.expires_unix_ms <= record.at_unix_ms {
             holds::give_back(repository, database, &lease.id).await;
         }
@@ -178,17 +182,17 @@ pub async fn perform(
     Ok(deleted)
 }
 
-/// The record of a plan.
-pub fn record(stock: &Stock, plan: &Plan, policy: Policy, by: String, at_unix_ms: i64) -> Record {
-    let goes = |backup: &&Manifest| plan.backups.contains(&backup.id);
+/// Builds the record for a plan.
+pub fn record(inventory: &Stock, plan: &Plan, policy: Policy, by: String, at_unix_ms: i64) -> Record {
+    let is_deleted = |backup: &&Manifest| plan.backups.contains(&backup.id);
     Record {
         format: FORMAT,
         at_unix_ms,
         by,
         policy,
-        backups: stock.backups.iter().filter(goes).cloned().collect(),
+        backups: inventory.backups.iter().filter(is_deleted).cloned().collect(),
         parts: plan.parts.clone(),
-        wal: plan.wal.iter().map(|it| it.as_str().to_owned()).collect(),
+        wal: plan.wal.iter().map(|name| name.as_str().to_owned()).collect(),
     }
 }
 
@@ -197,17 +201,17 @@ async fn put_record(repository: &Repository, database: u64, record: &Record) -> 
     let name = format!("{database}/pruned/{time}.json");
     let text = serde_json::to_vec_pretty(record).map_err(|error| Error::BadDocument {
         name: name.clone(),
-        why: error.to_string(),
+        reason: error.to_string(),
     })?;
     match repository.put_new(&name, text.into()).await? {
         Put::Stored => Ok(()),
         Put::WasThere => Err(Error::Refused(format!(
-            "{name} is there: somebody prunes at this moment"
+            "{name} already exists: another prune is running"
         ))),
     }
 }
 
-/// WAL by timeline, first and last name of each, for people.
+/// Groups WAL files by timeline for display, with the first name, last name and count of each.
 pub fn ranges(wal: &[WalName]) -> Vec<(TimelineId, &WalName, &WalName, usize)> {
     let mut found: Vec<(TimelineId, &WalName, &WalName, usize)> = Vec::new();
     for name in wal {

@@ -1,4 +1,4 @@
-//! Pruning a real repository, alone and beside a restore.
+//! Prunes a directory repository, alone and concurrently with a restore.
 
 use std::path::Path;
 
@@ -11,18 +11,18 @@ const DATABASE: u64 = 7;
 const MIB: u64 = 1 << 20;
 const HOUR: i64 = 3_600_000;
 
-/// Two backups, WAL in segments of 1 MiB from 1 to 9, and what a backup that was given up has left.
-async fn filled(place: &Path) -> Repository {
-    let at = place.join("repository").display().to_string();
-    fill(place, Repository::open(&at).expect("opens")).await
+/// Two backups, and WAL segments 1 to 9 of 1 MiB each.
+async fn filled(dir: &Path) -> Repository {
+    let at = dir.join("repository").display().to_string();
+    fill(dir, Repository::open(&at).expect("opens")).await
 }
 
-async fn fill(place: &Path, repository: Repository) -> Repository {
+async fn fill(dir: &Path, repository: Repository) -> Repository {
     for (number, age) in [(2, 5), (6, 1)] {
-        let folder = place.join(format!("copied-{number}"));
+        let folder = dir.join(format!("copied-{number}"));
         std::fs::create_dir(&folder).expect("made");
         std::fs::write(folder.join("base.tar"), "a copy").expect("written");
-        let facts = Manifest {
+        let template = Manifest {
             format: 0,
             id: format!("b{number}"),
             database: DATABASE,
@@ -38,7 +38,7 @@ async fn fill(place: &Path, repository: Repository) -> Repository {
             extent: Extent::Full,
             files: Vec::new(),
         };
-        let stored = manifest::store(&repository, facts, &folder, &["base.tar".to_owned()]).await;
+        let stored = manifest::store(&repository, template, &folder, &["base.tar".to_owned()]).await;
         stored.expect("stored");
     }
     for number in 1..10_u64 {
@@ -47,7 +47,7 @@ async fn fill(place: &Path, repository: Repository) -> Repository {
         content[8..16].copy_from_slice(&(number * MIB).to_le_bytes());
         content[24..32].copy_from_slice(&DATABASE.to_le_bytes());
         content[32..36].copy_from_slice(&(1_u32 << 20).to_le_bytes());
-        let path = place.join("segment");
+        let path = dir.join("segment");
         std::fs::write(&path, content).expect("written");
         let name = WalName::parse(&format!("0000000100000000{number:08X}")).expect("a name");
         let pushed = wal::push(&repository, DATABASE, Epoch(1), &name, &path).await;
@@ -77,17 +77,17 @@ fn lease(backup: &str) -> Lease {
 
 #[tokio::test]
 async fn what_goes_is_recorded_and_deleted_and_the_rest_is_whole() {
-    let place = tempfile::tempdir().expect("a directory");
-    let repository = filled(place.path()).await;
-    let stock = stock(&repository, DATABASE).await.expect("read");
-    let plan = retention::plan(&stock, POLICY, now()).expect("a plan");
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = filled(dir.path()).await;
+    let inventory = stock(&repository, DATABASE).await.expect("read");
+    let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert_eq!((plan.backups.len(), plan.wal.len()), (1, 5));
-    let record = record(&stock, &plan, POLICY, "me".to_owned(), now());
-    let deleted = perform(&repository, DATABASE, &stock, &plan, record).await;
+    let record = record(&inventory, &plan, POLICY, "me".to_owned(), now());
+    let deleted = perform(&repository, DATABASE, &inventory, &plan, record).await;
     // A manifest, its file, five segments.
     assert_eq!(deleted.expect("deleted"), 7);
     let left = manifest::list(&repository).await.expect("listed");
-    let left: Vec<&str> = left.iter().map(|it| it.id.as_str()).collect();
+    let left: Vec<&str> = left.iter().map(|backup| backup.id.as_str()).collect();
     assert_eq!(left, ["b6"]);
     let wal = repository
         .list(&names::wal(DATABASE))
@@ -103,27 +103,27 @@ async fn what_goes_is_recorded_and_deleted_and_the_rest_is_whole() {
         .expect("there");
     let kept: Record = serde_json::from_slice(&text).expect("a record");
     assert_eq!((kept.backups[0].id.as_str(), kept.wal.len()), ("b2", 5));
-    // The empty folders that are left in a directory are nothing to prune.
-    let stock = super::stock(&repository, DATABASE).await.expect("read");
-    let again = retention::plan(&stock, POLICY, now()).expect("a plan");
+    // The empty directories that remain need no pruning.
+    let inventory = super::stock(&repository, DATABASE).await.expect("read");
+    let again = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert!(again.is_empty(), "{again:?}");
 }
 
 #[tokio::test]
 async fn a_restore_that_begins_meanwhile_stops_it_and_keeps_its_backup() {
-    let place = tempfile::tempdir().expect("a directory");
-    let repository = filled(place.path()).await;
-    let stock = stock(&repository, DATABASE).await.expect("read");
-    let plan = retention::plan(&stock, POLICY, now()).expect("a plan");
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = filled(dir.path()).await;
+    let inventory = stock(&repository, DATABASE).await.expect("read");
+    let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert_eq!(plan.backups, ["b2"]);
-    holds::take(&repository, &stock.backups[0], &lease("b2"))
+    holds::take(&repository, &inventory.backups[0], &lease("b2"))
         .await
         .expect("taken");
     let before = manifest::list(&repository).await.expect("listed");
-    let record = record(&stock, &plan, POLICY, "me".to_owned(), now());
-    let refused = perform(&repository, DATABASE, &stock, &plan, record).await;
-    let why = refused.expect_err("refused").to_string();
-    assert!(why.contains("has begun meanwhile"), "{why}");
+    let record = record(&inventory, &plan, POLICY, "me".to_owned(), now());
+    let refused = perform(&repository, DATABASE, &inventory, &plan, record).await;
+    let reason = refused.expect_err("refused").to_string();
+    assert!(reason.contains("started during pruning"), "{reason}");
     assert_eq!(manifest::list(&repository).await.expect("listed"), before);
     let wal = repository
         .list(&names::wal(DATABASE))
@@ -134,8 +134,8 @@ async fn a_restore_that_begins_meanwhile_stops_it_and_keeps_its_backup() {
 
 #[tokio::test]
 async fn a_lease_on_what_was_just_pruned_is_refused_and_pins_are_set_once() {
-    let place = tempfile::tempdir().expect("a directory");
-    let repository = filled(place.path()).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = filled(dir.path()).await;
     let backups = manifest::list(&repository).await.expect("listed");
     let name = names::of_backup(DATABASE, "b2", names::MANIFEST);
     repository.delete(&name).await.expect("deleted");
@@ -162,17 +162,17 @@ async fn a_lease_on_what_was_just_pruned_is_refused_and_pins_are_set_once() {
     assert!(holds::unpin(&repository, DATABASE, "b6").await.is_err());
 }
 
-/// The same, encrypted; its identity is in the place.
-async fn filled_encrypted(place: &Path) -> Repository {
-    let at = place.join("repository").display().to_string();
-    let identity = place.join("backup.key");
+/// Like `filled`, but encrypted.
+async fn filled_encrypted(dir: &Path) -> Repository {
+    let at = dir.join("repository").display().to_string();
+    let identity = dir.join("backup.key");
     let recipient = crate::keys::generate(&identity).expect("made");
     let options = crate::Options {
         recipients: vec![recipient],
         identity: Some(identity),
         ..crate::Options::default()
     };
-    fill(place, Repository::open_with(&at, options).expect("opens")).await
+    fill(dir, Repository::open_with(&at, options).expect("opens")).await
 }
 
 async fn wrapped(repository: &Repository, key: &str) -> usize {
@@ -180,41 +180,41 @@ async fn wrapped(repository: &Repository, key: &str) -> usize {
     list.expect("listed").len()
 }
 
-/// Plans, and does it; records are named by their moment.
+/// Plans and prunes. Records are named by time, so each call needs a different `at`.
 async fn prune(repository: &Repository, at: i64) -> usize {
-    let stock = stock(repository, DATABASE).await.expect("read");
-    let plan = retention::plan(&stock, POLICY, now()).expect("a plan");
-    let record = record(&stock, &plan, POLICY, "me".to_owned(), at);
-    let deleted = perform(repository, DATABASE, &stock, &plan, record).await;
+    let inventory = stock(repository, DATABASE).await.expect("read");
+    let plan = retention::plan(&inventory, POLICY, now()).expect("a plan");
+    let record = record(&inventory, &plan, POLICY, "me".to_owned(), at);
+    let deleted = perform(repository, DATABASE, &inventory, &plan, record).await;
     deleted.expect("deleted")
 }
 
 #[tokio::test]
 async fn the_key_of_a_backup_goes_with_it_and_everything_else_can_still_be_read() {
-    let place = tempfile::tempdir().expect("a directory");
-    let repository = filled_encrypted(place.path()).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = filled_encrypted(dir.path()).await;
     let backups = manifest::list(&repository).await.expect("listed");
     let key = |at: usize| backups[at].key.clone().expect("encrypted");
-    let (goes, stays) = (key(0), key(1));
-    assert_eq!(wrapped(&repository, &goes).await, 1);
+    let (pruned_key, kept_key) = (key(0), key(1));
+    assert_eq!(wrapped(&repository, &pruned_key).await, 1);
     // A manifest, its file, five segments, its key.
     assert_eq!(prune(&repository, now()).await, 8);
-    assert_eq!(wrapped(&repository, &goes).await, 0);
-    assert_eq!(wrapped(&repository, &stays).await, 1);
+    assert_eq!(wrapped(&repository, &pruned_key).await, 0);
+    assert_eq!(wrapped(&repository, &kept_key).await, 1);
     let checked = crate::keys::check(&repository).await.expect("checked");
-    let opened = checked.iter().filter(|it| it.opened.is_ok());
-    // Of the backup that stays, and of WAL.
+    let opened = checked.iter().filter(|key| key.opened.is_ok());
+    // The keys of the remaining backup and of the WAL.
     assert_eq!(opened.count(), 2);
-    let stock = stock(&repository, DATABASE).await.expect("read");
-    assert!(stock.orphans.is_empty());
-    let again = retention::plan(&stock, POLICY, now()).expect("a plan");
+    let inventory = stock(&repository, DATABASE).await.expect("read");
+    assert!(inventory.orphans.is_empty());
+    let again = retention::plan(&inventory, POLICY, now()).expect("a plan");
     assert!(again.is_empty(), "{again:?}");
 }
 
 #[tokio::test]
 async fn a_key_that_an_interrupted_pruning_left_goes_with_the_next_one_and_no_other() {
-    let place = tempfile::tempdir().expect("a directory");
-    let repository = filled_encrypted(place.path()).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = filled_encrypted(dir.path()).await;
     let backups = manifest::list(&repository).await.expect("listed");
     let key = backups[0].key.clone().expect("encrypted");
     let name = names::wrapped_keys(DATABASE, &key);
@@ -222,11 +222,11 @@ async fn a_key_that_an_interrupted_pruning_left_goes_with_the_next_one_and_no_ot
     let text = repository.get(&name).await.expect("read").expect("there");
     prune(&repository, now()).await;
     repository.put_new(&name, text.clone()).await.expect("put");
-    // Of a backup whose first object is not there yet.
+    // The key of a backup that has not stored its first object yet.
     let begun = name.replace(&key, "age1begun");
     repository.put_new(&begun, text).await.expect("put");
-    let stock = stock(&repository, DATABASE).await.expect("read");
-    assert_eq!(stock.orphans, std::slice::from_ref(&key));
+    let inventory = stock(&repository, DATABASE).await.expect("read");
+    assert_eq!(inventory.orphans, std::slice::from_ref(&key));
     assert_eq!(prune(&repository, now() + HOUR).await, 1);
     assert_eq!(wrapped(&repository, &key).await, 0);
     assert_eq!(wrapped(&repository, "age1begun").await, 1);

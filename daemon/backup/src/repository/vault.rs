@@ -6,11 +6,11 @@ use std::sync::PoisonError;
 use crate::keys::{self, Identities, Recipient};
 use crate::{Error, Repository, names};
 
-/// Keys, and those of them that were needed already.
+/// The configured keys, and a cache of the data keys in use.
 pub(super) struct Vault {
     recipients: Vec<Recipient>,
     identities: Identities,
-    /// The data key of the WAL that is archived now, and of which database.
+    /// The system identifier and data key for the WAL that this process archives.
     of_wal: tokio::sync::Mutex<Option<(u64, Recipient)>>,
     opened: std::sync::Mutex<BTreeMap<String, age::x25519::Identity>>,
 }
@@ -35,7 +35,7 @@ impl Repository {
         &self.vault.identities
     }
 
-    /// A data key of its own for a backup; none where nothing is encrypted.
+    /// Creates a data key. Returns `None` if encryption is disabled.
     pub(crate) async fn new_data_key(&self, database: u64) -> Result<Option<Recipient>, Error> {
         match self.vault.recipients.as_slice() {
             [] => Ok(None),
@@ -43,21 +43,21 @@ impl Repository {
         }
     }
 
-    /// The data key of the WAL that is archived in this program's life; made when it is first needed. The
-    /// private half is stored before anything that needs it.
+    /// The data key for the WAL that this process archives, created on first use. Its private half
+    /// is stored before any object that needs it.
     pub(crate) async fn data_key_of_wal(&self, database: u64) -> Result<Option<Recipient>, Error> {
-        let mut known = self.vault.of_wal.lock().await;
-        match &*known {
-            Some((of, key)) if *of == database => Ok(Some(key.clone())),
+        let mut cached = self.vault.of_wal.lock().await;
+        match &*cached {
+            Some((key_database, key)) if *key_database == database => Ok(Some(key.clone())),
             Some(_) | None => {
                 let key = self.new_data_key(database).await?;
-                *known = key.clone().map(|key| (database, key));
+                *cached = key.clone().map(|key| (database, key));
                 Ok(key)
             }
         }
     }
 
-    /// What opens an object; none when it is not encrypted.
+    /// The key that decrypts an object, or `None` if the object is not encrypted.
     pub(crate) async fn key_of(&self, name: &str) -> Result<Option<age::x25519::Identity>, Error> {
         let (Some(data), Some(database)) = (names::data_key(name), names::database_of(name)) else {
             return Ok(None);

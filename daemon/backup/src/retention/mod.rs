@@ -1,8 +1,9 @@
-//! What may go, what stays, and why. Pure: the clock and the repository are arguments.
+//! Decides which backups and WAL to keep. Performs no I/O: the time and the inventory are
+//! arguments.
 //!
-//! What is promised: any moment of the window that could be restored before can be restored afterwards,
-//! on every timeline that was in use during the window, and every backup that stays has the WAL it needs.
-//! When that cannot be told, nothing goes.
+//! Every recovery target in the retention window that was reachable before pruning stays reachable,
+//! on every timeline that was in use during the window, and every kept backup keeps the WAL it
+//! needs. If that cannot be established, nothing is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,72 +17,73 @@ use crate::manifest::Manifest;
 use crate::names::{self, WalName};
 use crate::{chain, stream};
 
-/// Parts of a backup without a manifest are of one that was given up when nothing was added for so long.
-/// Unit: milliseconds.
+/// A backup without a manifest counts as aborted once no object has been added for this many
+/// milliseconds.
 pub const GIVEN_UP_AFTER_MS: i64 = 24 * 3600 * 1000;
 
-/// What must stay.
+/// A retention policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Any moment this far back can be restored. Unit: milliseconds.
+    /// The point-in-time recovery window, in milliseconds.
     pub window_ms: i64,
-    /// So many backups of the main line stay, however old. At least one does.
+    /// The number of backups leading to the newest timeline that are kept regardless of age. At
+    /// least one is always kept.
     pub at_least: usize,
 }
 
-/// What is in a folder of a backup that has no manifest.
+/// The objects of a backup that has no manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parts {
-    /// The folder's name.
+    /// The backup ID.
     pub id: String,
-    /// Its objects.
+    /// The object names.
     pub objects: Vec<String>,
-    /// When the newest was stored. Unix time in milliseconds.
+    /// When the newest object was stored, in Unix milliseconds.
     pub newest_unix_ms: i64,
 }
 
-/// Everything of one database.
+/// Everything that a repository holds for one database.
 #[derive(Clone, Debug, Default)]
 pub struct Stock {
     /// The complete backups.
     pub backups: Vec<Manifest>,
-    /// What is left of others.
+    /// The backups without a manifest.
     pub parts: Vec<Parts>,
     /// Archived WAL.
     pub archive: Archive,
-    /// How large segments are; none without segments.
+    /// The WAL segment size. `None` if there are no segments.
     pub size: Option<SegmentSize>,
-    /// Objects of WAL that was sent before its segment was whole.
+    /// The object names of partial WAL chunks.
     pub pieces: Vec<String>,
-    /// Pins.
+    /// The pins.
     pub pins: Vec<Pin>,
-    /// Leases, expired ones too.
+    /// The leases, including expired ones.
     pub leases: Vec<Lease>,
-    /// Data keys of backups that were pruned before, when that was interrupted.
+    /// The data keys that an interrupted prune left behind.
     pub orphans: Vec<String>,
 }
 
-/// What is to be done.
+/// What to keep and what to delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The backups that stay, each with every reason.
+    /// The backups to keep, each with all of its reasons.
     pub keep: BTreeMap<String, Vec<String>>,
-    /// Those that go.
+    /// The backups to delete.
     pub backups: Vec<String>,
-    /// Given-up ones whose parts go.
+    /// The aborted backups to delete.
     pub parts: Vec<String>,
-    /// The files of WAL that go.
+    /// The WAL files to delete.
     pub wal: Vec<WalName>,
-    /// The pieces that go: their segment is archived, or goes itself.
+    /// The partial WAL chunks to delete, because their segment is archived or no longer needed.
     pub pieces: Vec<String>,
-    /// The data keys that go: of those backups, and of others that went before.
+    /// The data keys to delete, of backups deleted now or earlier.
     pub keys: Vec<String>,
-    /// How many files of WAL stay.
+    /// The number of WAL files to keep.
     pub wal_kept: usize,
 }
 
 impl Plan {
-    /// Nothing goes.
+    /// Whether there is nothing to delete.
     pub fn is_empty(&self) -> bool {
         self.backups.is_empty()
             && self.parts.is_empty()
@@ -91,74 +93,75 @@ impl Plan {
     }
 }
 
-/// Why nothing may go.
+/// The reason why pruning is unsafe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("nothing is pruned: {0}")]
+#[error("refusing to prune: {0}")]
 pub struct Refused(pub String);
 
-/// Decides.
+/// Applies a policy to an inventory.
 ///
 /// # Errors
-/// [`Refused`]: what belongs to what cannot be told.
-pub fn plan(stock: &Stock, policy: Policy, now_unix_ms: i64) -> Result<Plan, Refused> {
+/// Returns [`Refused`] if the dependencies between backups and WAL cannot be determined.
+pub fn plan(inventory: &Stock, policy: Policy, now_unix_ms: i64) -> Result<Plan, Refused> {
     let mut plan = Plan {
-        parts: given_up(stock, now_unix_ms),
-        wal_kept: stock.archive.objects.len(),
+        parts: given_up(inventory, now_unix_ms),
+        wal_kept: inventory.archive.objects.len(),
         ..Plan::default()
     };
-    // Without a backup nobody can tell what a piece of WAL is for.
-    if stock.backups.is_empty() {
+    // Without a backup, it is unknown which WAL is needed.
+    if inventory.backups.is_empty() {
         return Ok(plan);
     }
-    let size = require_known(stock)?;
+    let size = require_known(inventory)?;
     let since = now_unix_ms.saturating_sub(policy.window_ms);
-    let lines = Lines::of(stock, since);
-    let keep = reasons(stock, policy, since, now_unix_ms, &lines)?;
-    for backup in &stock.backups {
+    let timelines = Lines::of(inventory, since);
+    let keep = reasons(inventory, policy, since, now_unix_ms, &timelines)?;
+    for backup in &inventory.backups {
         match keep.get(&backup.id) {
-            Some(why) => {
-                let why = why.iter().map(|why| why.text.clone()).collect();
-                plan.keep.insert(backup.id.clone(), why);
+            Some(reason) => {
+                let reason = reason.iter().map(|reason| reason.text.clone()).collect();
+                plan.keep.insert(backup.id.clone(), reason);
             }
             None => plan.backups.push(backup.id.clone()),
         }
     }
-    plan.keys = keys(stock, &plan);
+    plan.keys = keys(inventory, &plan);
     let Some(size) = size else {
         return Ok(plan);
     };
     let mut needed = Vec::new();
-    for backup in &stock.backups {
-        let Some(why) = keep.get(&backup.id) else {
+    for backup in &inventory.backups {
+        let Some(reason) = keep.get(&backup.id) else {
             continue;
         };
-        let is_base = why.iter().any(|why| why.is_base);
-        needed.extend(lines.needed_by(stock, backup, size, is_base));
+        let is_base = reason.iter().any(|reason| reason.is_base);
+        needed.extend(timelines.needed_by(inventory, backup, size, is_base));
     }
-    let stays = |name: &WalName| match size.segment(name) {
+    let is_kept = |name: &WalName| match size.segment(name) {
         Some(segment) => needed.iter().any(|range| range.holds(segment)),
-        // Histories are small, and tell what comes from what.
+        // History files are small, and record the ancestry of timelines.
         None => true,
     };
-    let names = stock.archive.objects.keys();
-    plan.wal = names.filter(|name| !stays(name)).cloned().collect();
+    let names = inventory.archive.objects.keys();
+    plan.wal = names.filter(|name| !is_kept(name)).cloned().collect();
     plan.wal_kept -= plan.wal.len();
     let is_needed = |object: &&String| {
         let segment = stream::segment_of(object);
-        segment.is_some_and(|it| stays(&it) && !stock.archive.objects.contains_key(&it))
+        segment.is_some_and(|segment| is_kept(&segment) && !inventory.archive.objects.contains_key(&segment))
     };
-    let pieces = stock.pieces.iter().filter(|it| !is_needed(it));
+    let pieces = inventory.pieces.iter().filter(|object| !is_needed(object));
     plan.pieces = pieces.cloned().collect();
     Ok(plan)
 }
 
-/// Why one backup stays, and whether recovery may go on from it to any later moment.
+/// A reason to keep a backup. `is_base` means that recovery from it must be able to reach any later
+/// target.
 struct Why {
     text: String,
     is_base: bool,
 }
 
-/// WAL of one timeline, both ends inclusive.
+/// An inclusive range of segments on one timeline.
 struct Range {
     timeline: TimelineId,
     from: u64,
@@ -171,40 +174,42 @@ impl Range {
     }
 }
 
-/// The timelines.
+/// The timelines that retention must preserve.
 struct Lines {
-    /// The newest one.
+    /// The newest timeline.
     main: TimelineId,
-    /// Those that may have been in use during the window, the main one too.
+    /// Those that may have been in use during the window, including the newest.
     in_use: BTreeSet<TimelineId>,
 }
 
 impl Lines {
-    fn of(stock: &Stock, since: i64) -> Lines {
-        let histories = stock.archive.histories.iter();
+    fn of(inventory: &Stock, since: i64) -> Lines {
+        let histories = inventory.archive.histories.iter();
         let real = histories
             .filter(|(_, lines)| lineage::is_real(lines))
             .map(|(timeline, _)| *timeline);
-        let archived = stock.archive.objects.keys().filter(|it| it.is_segment());
+        let archived = inventory.archive.objects.keys().filter(|name| name.is_segment());
         let mut all: BTreeSet<TimelineId> = archived.filter_map(archive::timeline_of).collect();
         all.extend(real);
-        all.extend(stock.backups.iter().map(|backup| backup.timeline));
-        let main = stock.archive.main_line(&stock.backups);
-        // Numbers only rise: when a backup of a higher one was taken, the lower one had ended.
+        all.extend(inventory.backups.iter().map(|backup| backup.timeline));
+        let main = inventory.archive.main_line(&inventory.backups);
+        // Timeline IDs only increase, so a timeline had ended once a backup was taken on a higher
+        // one.
         let had_ended = |timeline: TimelineId| {
-            let mut backups = stock.backups.iter();
-            backups.any(|it| it.timeline > timeline && it.began_unix_ms <= since)
+            let mut backups = inventory.backups.iter();
+            backups.any(|backup| backup.timeline > timeline && backup.began_unix_ms <= since)
         };
         all.retain(|timeline| !had_ended(*timeline));
         all.insert(main);
         Lines { main, in_use: all }
     }
 
-    /// What a backup needs: as a base everything from its start on along every timeline it can get to; for
-    /// itself up to where it is consistent, and the segment after it, so that recovery sees the end.
+    /// The WAL that a backup needs. A base for recovery needs everything from its start, on every
+    /// reachable timeline. Any other backup needs WAL up to its consistency point, plus one segment
+    /// so that recovery sees the end.
     fn needed_by(
         &self,
-        stock: &Stock,
+        inventory: &Stock,
         backup: &Manifest,
         size: SegmentSize,
         is_base: bool,
@@ -214,120 +219,122 @@ impl Lines {
             false => size.number(backup.end) + 1,
         };
         let from = size.number(backup.start);
-        let mut lines = self.in_use.clone();
-        lines.extend([backup.timeline, self.main]);
-        let lines = lines.into_iter().filter(|to| reaches(stock, backup, *to));
-        let range = |stretch: Stretch| Range {
-            timeline: stretch.timeline,
+        let mut timelines = self.in_use.clone();
+        timelines.extend([backup.timeline, self.main]);
+        let timelines = timelines.into_iter().filter(|to| reaches(inventory, backup, *to));
+        let range = |span: Stretch| Range {
+            timeline: span.timeline,
             from,
-            to: stretch.until.map_or(last, |end| size.number(end).min(last)),
+            to: span.until.map_or(last, |end| size.number(end).min(last)),
         };
-        lines
-            .flat_map(|to| lineage::path(&stock.archive.histories, to))
+        timelines
+            .flat_map(|to| lineage::path(&inventory.archive.histories, to))
             .map(range)
             .collect()
     }
 }
 
-fn reaches(stock: &Stock, backup: &Manifest, timeline: TimelineId) -> bool {
+fn reaches(inventory: &Stock, backup: &Manifest, timeline: TimelineId) -> bool {
     lineage::reaches(
-        &stock.archive.histories,
+        &inventory.archive.histories,
         backup.timeline,
         backup.end,
         timeline,
     )
 }
 
-/// Every backup that stays.
+/// The backups to keep, with the reasons.
 fn reasons<'a>(
-    stock: &'a Stock,
+    inventory: &'a Stock,
     policy: Policy,
     since: i64,
     now: i64,
-    lines: &Lines,
+    timelines: &Lines,
 ) -> Result<BTreeMap<&'a String, Vec<Why>>, Refused> {
     let mut keep: BTreeMap<&String, Vec<Why>> = BTreeMap::new();
     let mut add = |id: &'a String, text: String, is_base| {
         keep.entry(id).or_default().push(Why { text, is_base });
     };
-    // One whose base is not there stays as long as others do, and counts for nothing.
-    let is_whole = |it: &Manifest| chain::of(&stock.backups, it).is_ok();
-    let mut backups: Vec<&Manifest> = stock.backups.iter().collect();
+    // A backup with a missing ancestor expires like any other, but does not count toward the
+    // policy.
+    let is_complete = |backup: &Manifest| chain::of(&inventory.backups, backup).is_ok();
+    let mut backups: Vec<&Manifest> = inventory.backups.iter().collect();
     backups.sort_by_key(|backup| (backup.ended_unix_ms, &backup.id));
     for backup in &backups {
         if backup.ended_unix_ms > since {
-            add(&backup.id, "within the window".to_owned(), true);
+            add(&backup.id, "within the retention window".to_owned(), true);
         }
     }
-    for timeline in &lines.in_use {
+    for timeline in &timelines.in_use {
         let mut before = backups.iter().rev();
         let base = before
-            .find(|it| it.ended_unix_ms <= since && reaches(stock, it, *timeline) && is_whole(it));
+            .find(|backup| backup.ended_unix_ms <= since && reaches(inventory, backup, *timeline) && is_complete(backup));
         if let Some(base) = base {
-            let why = format!("the base of the window's beginning on timeline {timeline}");
-            add(&base.id, why, true);
+            let reason = format!("needed for the start of the window on timeline {timeline}");
+            add(&base.id, reason, true);
         }
     }
     let of_main: Vec<&&Manifest> = backups
         .iter()
         .rev()
-        .filter(|it| reaches(stock, it, lines.main) && is_whole(it))
+        .filter(|backup| reaches(inventory, backup, timelines.main) && is_complete(backup))
         .take(policy.at_least.max(1))
         .collect();
     if of_main.is_empty() {
         return Err(Refused(format!(
-            "no backup leads to timeline {}, the newest: take one first",
-            lines.main
+            "no backup leads to the newest timeline {}: take a backup first",
+            timelines.main
         )));
     }
-    for (place, backup) in of_main.iter().enumerate() {
-        let why = format!(
+    for (index, backup) in of_main.iter().enumerate() {
+        let reason = format!(
             "number {} of the newest {}",
-            place + 1,
+            index + 1,
             policy.at_least.max(1)
         );
-        add(&backup.id, why, true);
+        add(&backup.id, reason, true);
     }
     for backup in &backups {
-        for lease in &stock.leases {
+        for lease in &inventory.leases {
             if lease.backup == backup.id && lease.expires_unix_ms > now {
                 add(&backup.id, format!("{} by {}", lease.what, lease.by), true);
             }
         }
-        for pin in &stock.pins {
+        for pin in &inventory.pins {
             if pin.backup == backup.id {
-                let why = format!("pinned by {}: {}", pin.by, pin.why);
-                add(&backup.id, why, false);
+                let reason = format!("pinned by {}: {}", pin.by, pin.why);
+                add(&backup.id, reason, false);
             }
         }
     }
-    let builds_on = backups.iter().filter(|it| keep.contains_key(&it.id));
-    let needed = builds_on.flat_map(|it| it.builds_on().iter().map(|id| (id, &it.id)));
-    for (id, for_whom) in needed.collect::<Vec<_>>() {
-        let text = format!("{for_whom} builds on it");
+    let builds_on = backups.iter().filter(|backup| keep.contains_key(&backup.id));
+    let needed = builds_on.flat_map(|backup| backup.builds_on().iter().map(|id| (id, &backup.id)));
+    for (id, dependent) in needed.collect::<Vec<_>>() {
+        let text = format!("{dependent} depends on it");
         let is_base = false;
         keep.entry(id).or_default().push(Why { text, is_base });
     }
     Ok(keep)
 }
 
-/// The data keys of what goes. Each backup has one of its own; one that anything else carries stays all the same. Those of
-/// WAL stay: whoever archives may go on with one although all that it wrote is gone.
-fn keys(stock: &Stock, plan: &Plan) -> Vec<String> {
-    let backups = stock.backups.iter();
-    let (goes, stays): (Vec<&Manifest>, Vec<&Manifest>) =
-        backups.partition(|it| plan.backups.contains(&it.id));
-    let parts = |goes: bool| {
-        let parts = stock.parts.iter();
-        let parts = parts.filter(move |it| plan.parts.contains(&it.id) == goes);
-        parts.flat_map(|it| &it.objects)
+/// The data keys of the deleted backups. Each backup has its own key, but one that another object
+/// uses is kept. WAL keys are never deleted, because an archiver may still use one after all of its
+/// WAL is pruned.
+fn keys(inventory: &Stock, plan: &Plan) -> Vec<String> {
+    let backups = inventory.backups.iter();
+    let (deleted, kept): (Vec<&Manifest>, Vec<&Manifest>) =
+        backups.partition(|backup| plan.backups.contains(&backup.id));
+    let parts = |deleted: bool| {
+        let parts = inventory.parts.iter();
+        let parts = parts.filter(move |incomplete| plan.parts.contains(&incomplete.id) == deleted);
+        parts.flat_map(|incomplete| &incomplete.objects)
     };
-    let wal = stock.archive.objects.values().flatten();
+    let wal = inventory.archive.objects.values().flatten();
     let of_names = |name: &String| names::data_key(name).map(str::to_owned);
-    let mut found: BTreeSet<String> = goes.iter().filter_map(|it| it.key.clone()).collect();
+    let mut found: BTreeSet<String> = deleted.iter().filter_map(|backup| backup.key.clone()).collect();
     found.extend(parts(true).filter_map(of_names));
-    found.extend(stock.orphans.iter().cloned());
-    for key in stays.iter().filter_map(|it| it.key.as_ref()) {
+    found.extend(inventory.orphans.iter().cloned());
+    for key in kept.iter().filter_map(|backup| backup.key.as_ref()) {
         found.remove(key);
     }
     for key in parts(false).chain(wal).filter_map(of_names) {
@@ -336,34 +343,35 @@ fn keys(stock: &Stock, plan: &Plan) -> Vec<String> {
     found.into_iter().collect()
 }
 
-/// Parts of backups that nobody is taking any more.
-fn given_up(stock: &Stock, now: i64) -> Vec<String> {
+/// The IDs of incomplete backups that are no longer being written.
+fn given_up(inventory: &Stock, now: i64) -> Vec<String> {
     let is_old = |parts: &&Parts| now.saturating_sub(parts.newest_unix_ms) > GIVEN_UP_AFTER_MS;
-    let old = stock.parts.iter().filter(is_old);
+    let old = inventory.parts.iter().filter(is_old);
     old.map(|parts| parts.id.clone()).collect()
 }
 
-/// The lineage is known, and so is the size of segments.
-fn require_known(stock: &Stock) -> Result<Option<SegmentSize>, Refused> {
-    if !stock.archive.problems.is_empty() {
-        return Err(Refused(stock.archive.problems.join("; ")));
+/// Checks that the timeline ancestry and the segment size are known.
+fn require_known(inventory: &Stock) -> Result<Option<SegmentSize>, Refused> {
+    if !inventory.archive.problems.is_empty() {
+        return Err(Refused(inventory.archive.problems.join("; ")));
     }
-    if let Some(timeline) = stock.archive.without_history().first() {
+    if let Some(timeline) = inventory.archive.without_history().first() {
         return Err(Refused(format!(
-            "timeline {timeline} has segments, and {} is not there: what comes from what is not known",
+            "timeline {timeline} has archived segments, but {} is missing, so its ancestry \
+             is unknown",
             timeline.history_file()
         )));
     }
-    let has_segments = stock.archive.objects.keys().any(WalName::is_segment);
-    if has_segments && stock.size.is_none() {
+    let has_segments = inventory.archive.objects.keys().any(WalName::is_segment);
+    if has_segments && inventory.size.is_none() {
         return Err(Refused(
-            "how large segments are could not be read".to_owned(),
+            "could not determine the WAL segment size".to_owned(),
         ));
     }
-    let odd = stock.backups.iter().find(|it| it.start == Lsn::ZERO);
-    match odd {
-        Some(backup) => Err(Refused(format!("backup {} has no start", backup.id))),
-        None => Ok(stock.size),
+    let invalid = inventory.backups.iter().find(|backup| backup.start == Lsn::ZERO);
+    match invalid {
+        Some(backup) => Err(Refused(format!("backup {} has no start LSN", backup.id))),
+        None => Ok(inventory.size),
     }
 }
 

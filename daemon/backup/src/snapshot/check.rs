@@ -1,4 +1,4 @@
-//! Is a file a whole snapshot, byte for byte? Answered before anything is done with it.
+//! Verifies every byte of a snapshot file before it is used.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,33 +12,34 @@ use super::stream::{FOOTER, footer, told_by};
 use crate::Error;
 use crate::streams::Hashing;
 
-/// Larger documents are none of ours.
+/// The size limit of `snapshot.json`.
 const LARGEST_DOCUMENT: u64 = 16 << 20;
 
-pub(super) fn bad(path: &Path, why: impl Into<String>) -> Error {
+pub(super) fn bad(path: &Path, reason: impl Into<String>) -> Error {
     Error::BadSnapshot {
         path: path.to_owned(),
-        why: why.into(),
+        reason: reason.into(),
     }
 }
 
-/// Reads the whole file: its length, its hash, and the hash of each entry. Memory does not grow with it.
+/// Verifies the file's length and hash, and on a mismatch the hash of each entry. Uses constant
+/// memory.
 ///
 /// # Errors
-/// It cannot be read; it was cut short or changed, and where; a version that is not known.
+/// Fails if the file is unreadable, truncated, modified or of an unknown format.
 pub fn check(path: &Path) -> Result<Document, Error> {
     let document = document(path);
     match (whole(path), document) {
         (Ok(()), document) => document,
-        // Which entry it is in helps to find out what happened to it.
-        (Err(Error::BadSnapshot { path, why }), Ok(document)) => {
-            let which = changed_entries(&path, &document);
-            let which = which.unwrap_or_default();
-            Err(match which.as_slice() {
-                [] => bad(&path, why),
-                which => bad(
+        // Naming the damaged entries helps to find the cause.
+        (Err(Error::BadSnapshot { path, reason }), Ok(document)) => {
+            let damaged_entries = changed_entries(&path, &document);
+            let damaged_entries = damaged_entries.unwrap_or_default();
+            Err(match damaged_entries.as_slice() {
+                [] => bad(&path, reason),
+                damaged_entries => bad(
                     &path,
-                    format!("{why}; changed or cut short: {}", which.join(", ")),
+                    format!("{reason}; modified or truncated: {}", damaged_entries.join(", ")),
                 ),
             })
         }
@@ -46,7 +47,7 @@ pub fn check(path: &Path) -> Result<Document, Error> {
     }
 }
 
-/// Everything but the footer has the hash that the footer tells, and the footer is what we write.
+/// Checks the content against the hash in the footer, and the footer byte for byte.
 fn whole(path: &Path) -> Result<(), Error> {
     let read = failed("read", path);
     let mut file = File::open(path).map_err(&read)?;
@@ -54,63 +55,63 @@ fn whole(path: &Path) -> Result<(), Error> {
     let Some(before) = length.checked_sub(FOOTER as u64) else {
         return Err(bad(
             path,
-            format!("it has {length} bytes only: cut short, or no snapshot"),
+            format!("the file has only {length} bytes: it is truncated or not a snapshot"),
         ));
     };
     let mut end = vec![0; FOOTER];
     file.seek(SeekFrom::Start(before)).map_err(&read)?;
     file.read_exact(&mut end).map_err(&read)?;
-    let Some(told) = told_by(&end) else {
-        let why = "it does not end as a snapshot does: cut short, or no snapshot";
-        return Err(bad(path, why));
+    let Some(expected_hash) = told_by(&end) else {
+        let reason = "the footer is missing: the file is truncated or not a snapshot";
+        return Err(bad(path, reason));
     };
     file.seek(SeekFrom::Start(0)).map_err(&read)?;
     let mut content = Hashing::new(BufReader::with_capacity(1 << 20, file).take(before));
     io::copy(&mut content, &mut io::sink()).map_err(&read)?;
     let found = content.end().hash;
-    if found != told {
-        let why = format!("its content has the SHA-256 {found}, and at its end stands {told}");
-        return Err(bad(path, why));
+    if found != expected_hash {
+        let reason = format!("the SHA-256 of its content is {found}, but the footer has {expected_hash}");
+        return Err(bad(path, reason));
     }
-    match footer(&told).map_err(&read)? == end {
+    match footer(&expected_hash).map_err(&read)? == end {
         true => Ok(()),
-        false => Err(bad(path, "its last 2048 bytes were changed")),
+        false => Err(bad(path, "the footer (the last 2048 bytes) was modified")),
     }
 }
 
-/// The first entry.
+/// Reads `snapshot.json`, the first entry.
 fn document(path: &Path) -> Result<Document, Error> {
     let file = File::open(path).map_err(failed("read", path))?;
     let mut archive = tar::Archive::new(BufReader::new(file));
-    let no_tar = |error: io::Error| bad(path, format!("it is no tar: {error}"));
-    let mut entries = archive.entries().map_err(no_tar)?;
-    let first = entries.next().transpose().map_err(no_tar)?;
+    let invalid_tar = |error: io::Error| bad(path, format!("invalid tar archive: {error}"));
+    let mut entries = archive.entries().map_err(invalid_tar)?;
+    let first = entries.next().transpose().map_err(invalid_tar)?;
     let named = |entry: &tar::Entry<'_, _>| entry.path_bytes().as_ref() == DOCUMENT.as_bytes();
     let Some(first) = first.filter(named) else {
         return Err(bad(
             path,
-            format!("its first entry is not {DOCUMENT}: no snapshot"),
+            format!("the first entry is not {DOCUMENT}, so the file is not a snapshot"),
         ));
     };
     let mut text = Vec::new();
     first
         .take(LARGEST_DOCUMENT)
         .read_to_end(&mut text)
-        .map_err(no_tar)?;
-    let unread = |why: String| bad(path, format!("{DOCUMENT} cannot be read: {why}"));
+        .map_err(invalid_tar)?;
+    let parse_error = |reason: String| bad(path, format!("could not parse {DOCUMENT}: {reason}"));
     let found: Document =
-        serde_json::from_slice(&text).map_err(|error| unread(error.to_string()))?;
+        serde_json::from_slice(&text).map_err(|error| parse_error(error.to_string()))?;
     match found.format {
         FORMAT | WITH_TABLESPACES => Ok(found),
-        other => Err(unread(format!(
-            "format {other}; this version knows {FORMAT} and {WITH_TABLESPACES}"
+        other => Err(parse_error(format!(
+            "unsupported format {other}; this version supports {FORMAT} and {WITH_TABLESPACES}"
         ))),
     }
 }
 
-/// Entries that are not what the document says, as far as the tar can be walked.
+/// The entries that do not match `snapshot.json`, as far as the archive is readable.
 fn changed_entries(path: &Path, document: &Document) -> io::Result<Vec<String>> {
-    let mut wanted: BTreeMap<&str, &str> = document
+    let mut expected: BTreeMap<&str, &str> = document
         .pieces
         .iter()
         .map(|piece| (piece.entry.as_str(), piece.stored_sha256.as_str()))
@@ -120,7 +121,7 @@ fn changed_entries(path: &Path, document: &Document) -> io::Result<Vec<String>> 
     for entry in archive.entries()? {
         let Ok(entry) = entry else { break };
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        let Some(hash) = wanted.remove(name.as_str()) else {
+        let Some(hash) = expected.remove(name.as_str()) else {
             continue;
         };
         let mut content = Hashing::new(entry);
@@ -129,6 +130,6 @@ fn changed_entries(path: &Path, document: &Document) -> io::Result<Vec<String>> 
             changed.push(name);
         }
     }
-    changed.extend(wanted.keys().map(|name| (*name).to_owned()));
+    changed.extend(expected.keys().map(|name| (*name).to_owned()));
     Ok(changed)
 }

@@ -1,4 +1,4 @@
-//! What a snapshot is, as its first entry says.
+//! The schema of `snapshot.json`, the first entry of a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -8,76 +8,76 @@ use serde::{Deserialize, Serialize};
 
 use crate::tablespaces::Places;
 
-/// The version of this document.
+/// The format version of a snapshot without tablespaces.
 pub(super) const FORMAT: u32 = 1;
-/// The same with tablespaces, which whoever knows only the first would leave out.
+/// The format version with tablespaces, which a reader of version 1 would silently omit.
 pub(super) const WITH_TABLESPACES: u32 = 2;
 
-/// One entry of the tar.
+/// One entry of the tar archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Piece {
-    /// What it is: `base.tar`, `settings.json` …
+    /// The original file name, such as `base.tar` or `settings.json`.
     pub name: String,
-    /// Its size before compression and encryption. Unit: bytes.
+    /// The size before compression and encryption, in bytes.
     pub bytes: u64,
-    /// Its SHA-256 before them.
+    /// The SHA-256 before compression and encryption.
     pub sha256: String,
-    /// As which entry it is in the tar.
+    /// The name of the tar entry.
     pub entry: String,
-    /// The entry's size.
+    /// The size of the tar entry, in bytes.
     pub stored_bytes: u64,
-    /// The entry's SHA-256.
+    /// The SHA-256 of the tar entry.
     pub stored_sha256: String,
 }
 
-/// One member's manifest.
+/// One member's contribution to a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberNote {
     /// `completed` or `missing`.
     pub status: String,
-    /// Why it is missing.
+    /// Why the member's report is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// How it was.
+    /// The member's report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<MemberPart>,
 }
 
-/// The whole.
+/// Describes a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Document {
-    /// The version of this document.
+    /// The format version.
     pub format: u32,
-    /// Which snapshot of which cluster, and where it is consistent.
+    /// The snapshot ID, the source cluster and the consistency point.
     pub origin: Origin,
     /// The cluster's name.
     pub name: ClusterName,
-    /// Whose PostgreSQL was copied.
+    /// The member that was backed up.
     pub taker: MemberName,
     /// System identifier of the database.
     pub database: u64,
     /// Major version of PostgreSQL.
     pub major: u32,
-    /// When it began. Unix time in milliseconds.
+    /// The start time, in Unix milliseconds.
     pub began_unix_ms: i64,
-    /// When the copy was complete. Unix time in milliseconds.
+    /// The end time of the base backup, in Unix milliseconds.
     pub ended_unix_ms: i64,
-    /// Public keys that can open it; empty: it is not encrypted.
+    /// The public keys that the snapshot is encrypted for. Empty if it is not encrypted.
     pub recipients: Vec<String>,
-    /// Every member.
+    /// The status of each member.
     pub members: BTreeMap<MemberName, MemberNote>,
-    /// Where tablespaces lay, by their numbers.
+    /// The original tablespace locations, by OID.
     #[serde(default, skip_serializing_if = "Places::is_empty")]
     pub tablespaces: Places,
-    /// Every other entry but the footer.
+    /// Every entry except this document and the footer.
     pub pieces: Vec<Piece>,
 }
 
 impl Document {
-    /// What is unpacked, in bytes.
+    /// The unpacked size in bytes.
     pub fn bytes(&self) -> u64 {
         self.pieces.iter().map(|piece| piece.bytes).sum()
     }

@@ -1,16 +1,18 @@
-//! One cluster as one file: a tar of a base backup with its WAL, the Raft state, the settings, and what
-//! each member was. Written once, ended by a footer with the hash of everything before it, so that a file
-//! that was cut short or changed anywhere is found before anything is done with it.
+//! Cluster snapshots: one tar file with a base backup and its WAL, the cluster state, the settings
+//! and each member's status.
 //!
-//! | entry | what it is |
+//! The file ends with a footer that holds the hash of everything before it, so truncation or
+//! modification is detected before the snapshot is used.
+//!
+//! | Entry | Content |
 //! |---|---|
-//! | `snapshot.json` | [`Document`]: never encrypted, like a backup's manifest |
-//! | `base.tar.zst`, `pg_wal.tar.zst`, `backup_manifest.zst` | as pg_basebackup wrote them |
-//! | `cluster-state.json.zst` | what Raft held: to look at, never taken over |
-//! | `settings.json.zst` | the settings of then |
+//! | `snapshot.json` | [`Document`]; never encrypted, like a backup's manifest |
+//! | `base.tar.zst`, `pg_wal.tar.zst`, `backup_manifest.zst` | the output of `pg_basebackup` |
+//! | `cluster-state.json.zst` | the Raft state, for inspection only; it is never restored |
+//! | `settings.json.zst` | the cluster settings |
 //! | `SHA256SUM` | the footer |
 //!
-//! Encrypted ones end `.age` and can be opened with the tool age as well.
+//! Encrypted entries end in `.age`, and the `age` tool can also decrypt them.
 
 mod check;
 mod document;
@@ -23,11 +25,11 @@ pub use document::{Document, MemberNote, Piece};
 pub use pack::{Facts, Packed, pack};
 pub use restore::{Restore, Restored, restore};
 
-/// The entry that says what the others are; the first.
+/// The first entry, which describes the others.
 const DOCUMENT: &str = "snapshot.json";
-/// What Raft held.
+/// The entry with the replicated cluster state.
 pub const STATE: &str = "cluster-state.json";
-/// The settings.
+/// The entry with the cluster settings.
 pub const SETTINGS: &str = "settings.json";
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
-//! Makes the file. Every piece is compressed and encrypted beside its original, which is removed then, so
-//! that at most twice the database lies on the disk. The file has its name only when it is whole and synced.
+//! Writes a snapshot file.
+//!
+//! Each input is compressed and encrypted next to its original, which is then removed, so disk
+//! usage stays within twice the database size. The file gets its final name only once it is
+//! complete and synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -18,74 +21,74 @@ use crate::streams::Hashing;
 use crate::tablespaces::{self, Places};
 use crate::{Error, Recipient, manifest};
 
-/// What is known of a snapshot besides the copy.
+/// The metadata of a snapshot.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// Which.
+    /// The snapshot ID.
     pub id: SnapshotId,
-    /// The truth when the copy was complete.
+    /// The cluster state at the end of the base backup.
     pub state: ClusterState,
-    /// Whose PostgreSQL was copied.
+    /// The member that was backed up.
     pub taker: MemberName,
     /// Major version of PostgreSQL.
     pub major: u32,
     /// The timeline of its WAL.
     pub timeline: TimelineId,
-    /// Where it is consistent.
+    /// The LSN at which the backup becomes consistent.
     pub end: Lsn,
-    /// When it began. Unix time in milliseconds.
+    /// The start time, in Unix milliseconds.
     pub began_unix_ms: i64,
-    /// When the copy was complete. Unix time in milliseconds.
+    /// The end time of the base backup, in Unix milliseconds.
     pub ended_unix_ms: i64,
-    /// Whom it is encrypted for; empty: nobody.
+    /// The public keys to encrypt for. Empty disables encryption.
     pub recipients: Vec<Recipient>,
 }
 
-/// The file.
+/// A finished snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packed {
-    /// Its size.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// SHA-256 of the whole.
+    /// The SHA-256 of the whole file.
     pub sha256: String,
 }
 
-/// Packs the files of a base backup in `folder` into `into`; they are gone afterwards.
+/// Packs the files of a base backup into the snapshot file `into`, and removes them.
 ///
 /// # Errors
-/// A file that is none of a base backup; a truth without cluster or data.
-pub fn pack(facts: &Facts, folder: &Path, files: &[String], into: &Path) -> Result<Packed, Error> {
-    let (name, origin, database) = whose(facts)?;
+/// Fails if a file does not belong to a base backup, or if the cluster has not been bootstrapped.
+pub fn pack(metadata: &Facts, dir: &Path, files: &[String], into: &Path) -> Result<Packed, Error> {
+    let (name, origin, database) = whose(metadata)?;
     const KNOWN: [&str; 3] = ["base.tar", "pg_wal.tar", "backup_manifest"];
     let is_known = |file: &str| KNOWN.contains(&file) || manifest::tablespace(file).is_some();
     if let Some(other) = files.iter().find(|file| !is_known(file)) {
-        return Err(Error::Refused(format!("a base backup has no file {other}")));
+        return Err(Error::Refused(format!("unexpected file {other} in the base backup")));
     }
-    let tablespaces = match files.iter().any(|it| manifest::tablespace(it).is_some()) {
-        true => tablespaces_of(&folder.join("base.tar"))?,
+    let tablespaces = match files.iter().any(|name| manifest::tablespace(name).is_some()) {
+        true => tablespaces_of(&dir.join("base.tar"))?,
         false => Places::new(),
     };
     let json = |value: serde_json::Result<Vec<u8>>| {
         value.map_err(|error| Error::BadDocument {
             name: STATE.to_owned(),
-            why: error.to_string(),
+            reason: error.to_string(),
         })
     };
     let documents = [
-        (STATE, json(serde_json::to_vec_pretty(&facts.state))?),
+        (STATE, json(serde_json::to_vec_pretty(&metadata.state))?),
         (
             SETTINGS,
-            json(serde_json::to_vec_pretty(&facts.state.settings))?,
+            json(serde_json::to_vec_pretty(&metadata.state.settings))?,
         ),
     ];
     for (document, text) in &documents {
-        let path = folder.join(document);
+        let path = dir.join(document);
         std::fs::write(&path, text).map_err(failed("write", &path))?;
     }
     let names = documents.iter().map(|(name, _)| *name);
     let mut pieces = Vec::new();
     for piece in names.chain(files.iter().map(String::as_str)) {
-        pieces.push(close(folder, piece, &facts.recipients)?);
+        pieces.push(close(dir, piece, &metadata.recipients)?);
     }
     let document = Document {
         format: match tablespaces.is_empty() {
@@ -94,66 +97,66 @@ pub fn pack(facts: &Facts, folder: &Path, files: &[String], into: &Path) -> Resu
         },
         origin,
         name,
-        taker: facts.taker.clone(),
+        taker: metadata.taker.clone(),
         database,
-        major: facts.major,
-        began_unix_ms: facts.began_unix_ms,
-        ended_unix_ms: facts.ended_unix_ms,
-        recipients: facts.recipients.iter().map(ToString::to_string).collect(),
-        members: members(facts),
+        major: metadata.major,
+        began_unix_ms: metadata.began_unix_ms,
+        ended_unix_ms: metadata.ended_unix_ms,
+        recipients: metadata.recipients.iter().map(ToString::to_string).collect(),
+        members: members(metadata),
         tablespaces,
         pieces,
     };
     let text = json(serde_json::to_vec_pretty(&document))?;
-    write(&document, &text, folder, into)
+    write(&document, &text, dir, into)
 }
 
 fn tablespaces_of(base: &Path) -> Result<Places, Error> {
     let read = failed("read", base);
     let mut file = File::open(base).map_err(&read)?;
-    let told = tablespaces::read_map(&mut file).map_err(&read)?;
-    told.ok_or_else(|| {
-        Error::Refused("the base backup does not tell of its tablespaces".to_owned())
+    let map = tablespaces::read_map(&mut file).map_err(&read)?;
+    map.ok_or_else(|| {
+        Error::Refused("the base backup has no tablespace_map".to_owned())
     })
 }
 
-fn whose(facts: &Facts) -> Result<(ClusterName, Origin, u64), Error> {
-    let state = &facts.state;
+fn whose(metadata: &Facts) -> Result<(ClusterName, Origin, u64), Error> {
+    let state = &metadata.state;
     let (Some(identity), Some(database)) = (&state.identity, state.system_identifier) else {
-        return Err(Error::Refused("the cluster has no data yet".to_owned()));
+        return Err(Error::Refused("the cluster has not been bootstrapped yet".to_owned()));
     };
-    // A restored cluster's own origin has archives that must stay untouched as well.
-    let inherited = state.origin.iter().flat_map(|it| it.repositories.clone());
-    let snapshot = state.snapshots.get(&facts.id);
-    let parts = snapshot.iter().flat_map(|it| it.parts.values());
+    // A cluster restored from a snapshot must also leave its origin's repositories untouched.
+    let inherited = state.origin.iter().flat_map(|origin| origin.repositories.clone());
+    let snapshot = state.snapshots.get(&metadata.id);
+    let parts = snapshot.iter().flat_map(|snapshot| snapshot.parts.values());
     let own = parts.filter_map(|part| part.repository.clone());
     let repositories: BTreeSet<String> = inherited.chain(own).collect();
     let origin = Origin {
-        snapshot: facts.id.clone(),
+        snapshot: metadata.id.clone(),
         cluster: identity.id.clone(),
         generation: identity.generation,
         epoch: state.epoch(),
-        timeline: facts.timeline,
-        end: facts.end,
+        timeline: metadata.timeline,
+        end: metadata.end,
         repositories,
     };
     Ok((identity.name.clone(), origin, database))
 }
 
-/// As they will be once it is complete.
-fn members(facts: &Facts) -> BTreeMap<MemberName, MemberNote> {
-    let Some(snapshot) = facts.state.snapshots.get(&facts.id) else {
+/// The status that each member will have once the snapshot is complete.
+fn members(metadata: &Facts) -> BTreeMap<MemberName, MemberNote> {
+    let Some(snapshot) = metadata.state.snapshots.get(&metadata.id) else {
         return BTreeMap::new();
     };
     let note = |name: &MemberName| {
         let part = snapshot.parts.get(name).cloned();
-        let (status, why) = match part {
+        let (status, reason) = match part {
             Some(_) => ("completed", None),
             None => ("missing", Some(cluster_core::model::snapshot::NOT_HEARD)),
         };
         MemberNote {
             status: status.to_owned(),
-            why: why.map(str::to_owned),
+            why: reason.map(str::to_owned),
             part,
         }
     };
@@ -170,23 +173,23 @@ pub(super) fn failed(verb: &'static str, path: &Path) -> impl Fn(std::io::Error)
     }
 }
 
-/// Compresses and encrypts one file beside itself, and removes it.
-fn close(folder: &Path, name: &str, recipients: &[Recipient]) -> Result<Piece, Error> {
+/// Compresses and encrypts one file into the same directory, and removes the original.
+fn close(dir: &Path, name: &str, recipients: &[Recipient]) -> Result<Piece, Error> {
     let entry = match recipients {
         [] => format!("{name}.zst"),
         _ => format!("{name}.zst.age"),
     };
-    let (from, to) = (folder.join(name), folder.join(&entry));
-    let wrote = failed("write", &to);
+    let (from, to) = (dir.join(name), dir.join(&entry));
+    let write_error = failed("write", &to);
     let mut content = Hashing::new(File::open(&from).map_err(failed("read", &from))?);
-    let file = BufWriter::new(File::create(&to).map_err(&wrote)?);
-    let seal = Seal::begin_for(HashingWriter::new(file), recipients).map_err(&wrote)?;
-    let mut encoder = Frames::begin(seal).map_err(&wrote)?;
+    let file = BufWriter::new(File::create(&to).map_err(&write_error)?);
+    let encryptor = Seal::begin_for(HashingWriter::new(file), recipients).map_err(&write_error)?;
+    let mut encoder = Frames::begin(encryptor).map_err(&write_error)?;
     copy(&mut content, &mut encoder, &from, &to)?;
-    let seal = encoder.finish().map_err(&wrote)?;
-    let written = seal.finish().map_err(&wrote)?;
+    let encryptor = encoder.finish().map_err(&write_error)?;
+    let written = encryptor.finish().map_err(&write_error)?;
     let (before, after) = (content.end(), written.passed());
-    written.into_inner().flush().map_err(&wrote)?;
+    written.into_inner().flush().map_err(&write_error)?;
     std::fs::remove_file(&from).map_err(failed("remove", &from))?;
     Ok(Piece {
         name: name.to_owned(),
@@ -198,7 +201,7 @@ fn close(folder: &Path, name: &str, recipients: &[Recipient]) -> Result<Piece, E
     })
 }
 
-/// Tells a failure to read from one to write.
+/// Like `io::copy`, but distinguishes read errors from write errors.
 fn copy(
     from: &mut impl Read,
     to: &mut impl Write,
@@ -216,39 +219,39 @@ fn copy(
     }
 }
 
-fn write(document: &Document, text: &[u8], folder: &Path, into: &Path) -> Result<Packed, Error> {
+fn write(document: &Document, text: &[u8], dir: &Path, into: &Path) -> Result<Packed, Error> {
     let mut part = into.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
-    let wrote = failed("write", &part);
-    let file = BufWriter::new(File::create(&part).map_err(&wrote)?);
+    let write_error = failed("write", &part);
+    let file = BufWriter::new(File::create(&part).map_err(&write_error)?);
     let mut out = HashingWriter::new(file);
     let put = |out: &mut HashingWriter<_>, name: &str, bytes: u64, from: &mut dyn Read| {
-        let header = header(name, bytes).map_err(&wrote)?;
-        out.write_all(header.as_bytes()).map_err(&wrote)?;
-        copy(&mut { from }, out, &folder.join(name), &part)?;
-        out.write_all(&padding(bytes)).map_err(&wrote)
+        let header = header(name, bytes).map_err(&write_error)?;
+        out.write_all(header.as_bytes()).map_err(&write_error)?;
+        copy(&mut { from }, out, &dir.join(name), &part)?;
+        out.write_all(&padding(bytes)).map_err(&write_error)
     };
     put(&mut out, DOCUMENT, text.len() as u64, &mut { text })?;
     for piece in &document.pieces {
-        let path = folder.join(&piece.entry);
+        let path = dir.join(&piece.entry);
         let mut from = File::open(&path).map_err(failed("read", &path))?;
         put(&mut out, &piece.entry, piece.stored_bytes, &mut from)?;
         std::fs::remove_file(&path).map_err(failed("remove", &path))?;
     }
-    let end = footer(&out.passed().hash).map_err(&wrote)?;
-    out.write_all(&end).map_err(&wrote)?;
-    let whole = out.passed();
+    let end = footer(&out.passed().hash).map_err(&write_error)?;
+    out.write_all(&end).map_err(&write_error)?;
+    let digest = out.passed();
     let mut file = out.into_inner();
-    file.flush().map_err(&wrote)?;
-    file.get_ref().sync_all().map_err(&wrote)?;
-    std::fs::rename(&part, into).map_err(failed("put in place", into))?;
-    if let Some(folder) = into.parent() {
-        let synced = File::open(folder).and_then(|folder| folder.sync_all());
-        synced.map_err(failed("sync", folder))?;
+    file.flush().map_err(&write_error)?;
+    file.get_ref().sync_all().map_err(&write_error)?;
+    std::fs::rename(&part, into).map_err(failed("move the snapshot to", into))?;
+    if let Some(dir) = into.parent() {
+        let synced = File::open(dir).and_then(|dir| dir.sync_all());
+        synced.map_err(failed("sync", dir))?;
     }
     Ok(Packed {
-        bytes: whole.bytes,
-        sha256: whole.hash,
+        bytes: digest.bytes,
+        sha256: digest.hash,
     })
 }

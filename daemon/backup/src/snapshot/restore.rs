@@ -1,8 +1,9 @@
-//! A snapshot into an empty data directory, from which a new cluster forms.
+//! Restores a snapshot into an empty data directory, from which a new cluster forms.
 //!
-//! Nothing is touched before the whole file was read and every condition looked at. The note for the
-//! daemon is written first and `standby.signal` last before the sync: a directory that was left half-way
-//! either has no control file, and nothing can be started of it, or tells where it came from.
+//! Nothing is changed until the whole file is verified and every precondition is checked. The
+//! origin marker for the daemon is written first, and `standby.signal` last before the sync. A
+//! partly restored directory therefore either has no control file and cannot start, or records its
+//! origin.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -21,56 +22,56 @@ use crate::streams::Hashing;
 use crate::tablespaces::{self, Places};
 use crate::{Error, compress, manifest, room, seal};
 
-/// What is wanted.
+/// The parameters of a snapshot restore.
 #[derive(Clone, Debug)]
 pub struct Restore<'a> {
-    /// The snapshot.
+    /// The snapshot file.
     pub file: &'a Path,
-    /// An empty or new directory, absolute; it becomes the data directory.
+    /// The absolute path of an empty or new directory, which becomes the data directory.
     pub into: &'a Path,
-    /// Where PostgreSQL's programs are.
+    /// The directory of the PostgreSQL binaries.
     pub bin_dir: &'a Path,
-    /// File of a private key.
+    /// The file with the private key.
     pub identity: Option<&'a PathBuf>,
-    /// Other directories for tablespaces: theirs, ours.
+    /// Maps original tablespace locations to local directories.
     pub tablespace_map: &'a [(PathBuf, PathBuf)],
 }
 
-/// What was done.
+/// The result of a snapshot restore.
 #[derive(Clone, Debug)]
 pub struct Restored {
-    /// Of what.
+    /// The description of the snapshot.
     pub document: Document,
-    /// What pg_verifybackup said; none where it is not installed.
+    /// Whether `pg_verifybackup` checked the result. False if it is not installed.
     pub is_verified: bool,
 }
 
-/// Does it. `tell` is called with the document once everything is known to be well, before the first byte.
+/// Restores a snapshot. `on_start` is called after all checks have passed, before the first write.
 ///
 /// # Errors
-/// Everything that is in the way at once, and nothing was touched; or what failed, and the directory is
-/// empty again.
-pub fn restore(wanted: &Restore<'_>, tell: impl FnOnce(&Document)) -> Result<Restored, Error> {
-    let document = check(wanted.file)?;
-    let identities = keys::read_from(wanted.identity)?;
-    let places = places(&document, wanted.tablespace_map);
-    let problems = problems(wanted, &document, &places, &identities);
+/// Reports all failed preconditions together, without changing anything. After a later failure, the
+/// directory is emptied again.
+pub fn restore(request: &Restore<'_>, on_start: impl FnOnce(&Document)) -> Result<Restored, Error> {
+    let document = check(request.file)?;
+    let identities = keys::read_from(request.identity)?;
+    let tablespace_dirs = places(&document, request.tablespace_map);
+    let problems = problems(request, &document, &tablespace_dirs, &identities);
     if !problems.is_empty() {
         return Err(Error::Refused(format!(
-            "nothing was touched: {}",
+            "nothing was changed: {}",
             problems.join("; ")
         )));
     }
-    // The keys are the right ones before the first byte is written.
-    let settings = settings(wanted.file, &document, &identities)?;
-    crate::folders::remove_lost_and_found(wanted.into)?;
-    tell(&document);
-    let folders = places.values().map(PathBuf::as_path).chain([wanted.into]);
-    let folders: Vec<(&Path, bool)> = folders.map(|it| (it, it.exists())).collect();
-    let done = unpack_and_verify(wanted, &document, &places, settings, &identities);
+    // This also verifies the keys before anything is written.
+    let settings = settings(request.file, &document, &identities)?;
+    crate::folders::remove_lost_and_found(request.into)?;
+    on_start(&document);
+    let folders = tablespace_dirs.values().map(PathBuf::as_path).chain([request.into]);
+    let folders: Vec<(&Path, bool)> = folders.map(|dir| (dir, dir.exists())).collect();
+    let done = unpack_and_verify(request, &document, &tablespace_dirs, settings, &identities);
     if done.is_err() {
-        for (folder, was_there) in folders {
-            clear(folder, was_there);
+        for (folder, existed) in folders {
+            clear(folder, existed);
         }
     }
     let is_verified = done?;
@@ -80,71 +81,71 @@ pub fn restore(wanted: &Restore<'_>, tell: impl FnOnce(&Document)) -> Result<Res
     })
 }
 
-/// Where the tablespaces come to.
+/// The destination of each tablespace.
 fn places(document: &Document, map: &[(PathBuf, PathBuf)]) -> Places {
-    let lay = document.tablespaces.iter();
-    let ours = lay.map(|(number, theirs)| (number.clone(), tablespaces::ours(theirs, map)));
-    ours.collect()
+    let originals = document.tablespaces.iter();
+    let mapped = originals.map(|(number, original)| (number.clone(), tablespaces::ours(original, map)));
+    mapped.collect()
 }
 
 fn problems(
-    wanted: &Restore<'_>,
+    request: &Restore<'_>,
     document: &Document,
-    places: &Places,
+    tablespace_dirs: &Places,
     identities: &Identities,
 ) -> Vec<String> {
     let mut found = Vec::new();
-    let into = wanted.into.display();
-    if !wanted.into.is_absolute() {
-        found.push(format!("`{into}` is relative (an absolute path)"));
+    let into = request.into.display();
+    if !request.into.is_absolute() {
+        found.push(format!("`{into}` is not an absolute path"));
     }
-    match std::fs::read_dir(wanted.into) {
+    match std::fs::read_dir(request.into) {
         Ok(mut entries) => {
             if entries.any(|entry| crate::folders::is_content(&entry)) {
-                found.push(format!("{into} is not empty (move what is there aside)"));
+                found.push(format!("{into} is not empty (move its content elsewhere)"));
             }
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => found.push(format!("{into}: {error}")),
     }
-    if let Some(why) = other_major(wanted.bin_dir, document.major) {
-        found.push(why);
+    if let Some(reason) = other_major(request.bin_dir, document.major) {
+        found.push(reason);
     }
     let mut given = identities.public().map(ToString::to_string);
-    if !document.recipients.is_empty() && !given.any(|it| document.recipients.contains(&it)) {
+    if !document.recipients.is_empty() && !given.any(|recipient| document.recipients.contains(&recipient)) {
         found.push(format!(
-            "it is encrypted: the private key of {} is needed (--identity FILE)",
+            "the snapshot is encrypted: the private key of {} is required (--identity FILE)",
             document.recipients.join(" or ")
         ));
     }
-    let outside = places.values().map(PathBuf::as_path);
+    let outside = tablespace_dirs.values().map(PathBuf::as_path);
     found.extend(outside.filter_map(tablespaces::cannot_take));
     let needs = document.pieces.iter().map(|piece| {
         let number = manifest::tablespace(&piece.name);
-        let place = number.and_then(|number| places.get(number));
-        (place.map_or(wanted.into, PathBuf::as_path), piece.bytes)
+        let dir = number.and_then(|number| tablespace_dirs.get(number));
+        (dir.map_or(request.into, PathBuf::as_path), piece.bytes)
     });
     found.extend(room::missing(needs));
     found
 }
 
 fn other_major(bin_dir: &Path, major: u32) -> Option<String> {
-    let program = bin_dir.join("postgres");
-    let said = match Command::new(&program).arg("--version").output() {
-        Ok(said) => String::from_utf8_lossy(&said.stdout).trim().to_owned(),
-        Err(error) => return Some(format!("{}: {error}", program.display())),
+    let binary = bin_dir.join("postgres");
+    let output = match Command::new(&binary).arg("--version").output() {
+        Ok(output) => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        Err(error) => return Some(format!("{}: {error}", binary.display())),
     };
-    let mut words = said.split_whitespace();
-    let is_right = words.any(|word| word.split('.').next() == Some(&major.to_string()));
-    (!is_right).then(|| {
+    let mut words = output.split_whitespace();
+    let is_same_major = words.any(|word| word.split('.').next() == Some(&major.to_string()));
+    (!is_same_major).then(|| {
         format!(
-            "{} is `{said}`, the snapshot is of PostgreSQL {major}",
-            program.display()
+            "{} is `{output}`, but the snapshot needs PostgreSQL {major}",
+            binary.display()
         )
     })
 }
 
-/// Hands the content of a piece, as it was before it was compressed, to `take`.
+/// Passes the decrypted and decompressed content of an entry to `take`.
 fn read_piece<T>(
     file: &Path,
     piece: &Piece,
@@ -168,82 +169,82 @@ fn read_piece<T>(
         io::copy(&mut content, &mut io::sink()).map_err(&read)?;
         return match content.end().hash == piece.sha256 {
             true => Ok(taken),
-            false => Err(bad(file, format!("{} is not what was stored", piece.entry))),
+            false => Err(bad(file, format!("entry {} does not match its hash", piece.entry))),
         };
     }
-    Err(bad(file, format!("{} is not in it", piece.entry)))
+    Err(bad(file, format!("entry {} is missing", piece.entry)))
 }
 
 fn piece<'a>(file: &Path, document: &'a Document, name: &str) -> Result<&'a Piece, Error> {
     let mut pieces = document.pieces.iter();
     let found = pieces.find(|piece| piece.name == name);
-    found.ok_or_else(|| bad(file, format!("it has no {name}")))
+    found.ok_or_else(|| bad(file, format!("{name} is missing")))
 }
 
 fn settings(file: &Path, document: &Document, identities: &Identities) -> Result<Settings, Error> {
     let stored = piece(file, document, SETTINGS)?;
     read_piece(file, stored, identities, |content| {
         serde_json::from_reader(content)
-            .map_err(|error| bad(file, format!("{SETTINGS} cannot be read: {error}")))
+            .map_err(|error| bad(file, format!("could not parse {SETTINGS}: {error}")))
     })
 }
 
 fn unpack_and_verify(
-    wanted: &Restore<'_>,
+    request: &Restore<'_>,
     document: &Document,
-    places: &Places,
+    tablespace_dirs: &Places,
     settings: Settings,
     identities: &Identities,
 ) -> Result<bool, Error> {
-    let into = wanted.into;
+    let into = request.into;
     crate::restore::make_private(into)?;
-    tablespaces::make(places)?;
+    tablespaces::make(tablespace_dirs)?;
     let note = RestoredNote {
         format: 1,
         origin: document.origin.clone(),
         settings,
     };
     let text =
-        serde_json::to_vec_pretty(&note).map_err(|error| bad(wanted.file, error.to_string()))?;
+        serde_json::to_vec_pretty(&note).map_err(|error| bad(request.file, error.to_string()))?;
     let write = |name: &str, text: &[u8]| {
         let path = into.join(name);
         std::fs::write(&path, text).map_err(failed("write", &path))
     };
     write(RESTORED_NOTE, &text)?;
-    let of_tablespaces = places
+    let of_tablespaces = tablespace_dirs
         .iter()
-        .map(|(number, it)| (format!("{number}.tar"), it.clone()));
+        .map(|(number, dir)| (format!("{number}.tar"), dir.clone()));
     let own = [
         ("base.tar", into.to_owned()),
         ("pg_wal.tar", into.join("pg_wal")),
     ];
-    let own = own.map(|(name, place)| (name.to_owned(), place));
-    for (name, place) in own.into_iter().chain(of_tablespaces) {
-        let stored = piece(wanted.file, document, &name)?;
-        read_piece(wanted.file, stored, identities, |content| {
+    let own = own.map(|(name, dir)| (name.to_owned(), dir));
+    for (name, dir) in own.into_iter().chain(of_tablespaces) {
+        let stored = piece(request.file, document, &name)?;
+        read_piece(request.file, stored, identities, |content| {
             let mut archive = tar::Archive::new(content);
             archive.set_preserve_permissions(true);
             archive.set_overwrite(true);
             archive
-                .unpack(&place)
-                .map_err(failed("unpack into", &place))
+                .unpack(&dir)
+                .map_err(failed("unpack into", &dir))
         })?;
     }
-    let manifest = piece(wanted.file, document, "backup_manifest")?;
-    read_piece(wanted.file, manifest, identities, |content| {
+    let manifest = piece(request.file, document, "backup_manifest")?;
+    read_piece(request.file, manifest, identities, |content| {
         let mut text = Vec::new();
         let path = into.join("backup_manifest");
         content
             .read_to_end(&mut text)
-            .map_err(failed("read", wanted.file))?;
+            .map_err(failed("read", request.file))?;
         std::fs::write(&path, &text).map_err(failed("write", &path))
     })?;
-    tablespaces::link(places, into)?;
-    let is_verified = verify(wanted)?;
+    tablespaces::link(tablespace_dirs, into)?;
+    let is_verified = verify(request)?;
     remove(&into.join("recovery.signal"))?;
     write("standby.signal", b"")?;
-    for volume in places.values().map(PathBuf::as_path).chain([into]) {
-        let synced = File::open(volume).and_then(|place| Ok(rustix::fs::syncfs(place)?));
+    for volume in tablespace_dirs.values().map(PathBuf::as_path).chain([into]) {
+        let synced = File::open(volume).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
         synced.map_err(failed("sync", volume))?;
     }
     Ok(is_verified)
@@ -256,32 +257,33 @@ fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// PostgreSQL's own look at its files and at the WAL that makes them consistent.
-fn verify(wanted: &Restore<'_>) -> Result<bool, Error> {
-    let mut command = Command::new(wanted.bin_dir.join("pg_verifybackup"));
+/// Runs `pg_verifybackup` on the files and on the WAL that makes them consistent.
+fn verify(request: &Restore<'_>) -> Result<bool, Error> {
+    let mut command = Command::new(request.bin_dir.join("pg_verifybackup"));
     command.args(["--exit-on-error", "--quiet", "--ignore", RESTORED_NOTE]);
-    // It leads to where tablespaces were; the links lead to where they are.
+    // The map named the original tablespace locations, and was replaced by links to the new ones.
     command.args(["--ignore", tablespaces::MAP]);
-    let said = match command.arg(wanted.into).output() {
-        Ok(said) => said,
+    let output = match command.arg(request.into).output() {
+        Ok(output) => output,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Err(error) => return Err(failed("run pg_verifybackup of", wanted.bin_dir)(error)),
+        Err(error) => return Err(failed("run pg_verifybackup in", request.bin_dir)(error)),
     };
-    match said.status.success() {
+    match output.status.success() {
         true => Ok(true),
         false => Err(bad(
-            wanted.file,
+            request.file,
             format!(
                 "pg_verifybackup: {}",
-                String::from_utf8_lossy(&said.stderr).trim()
+                String::from_utf8_lossy(&output.stderr).trim()
             ),
         )),
     }
 }
 
-/// As it was found. What cannot be removed is left; there is a failure to tell of already.
-fn clear(into: &Path, was_there: bool) {
-    if !was_there {
+/// Returns a directory to its previous state. Errors are ignored, because another one is already
+/// being reported.
+fn clear(into: &Path, existed: bool) {
+    if !existed {
         let _ = std::fs::remove_dir_all(into);
         return;
     }

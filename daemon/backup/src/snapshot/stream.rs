@@ -1,5 +1,4 @@
-//! Bytes of a snapshot: entries of a tar that are the same whenever they are written, and a writer that
-//! hashes what passes.
+//! Low-level snapshot output: reproducible tar headers, the footer and a hashing writer.
 
 use std::io::{self, Write};
 
@@ -7,7 +6,7 @@ use ring::digest::{Context, SHA256};
 
 use crate::streams::{Passed, hex};
 
-/// A tar's unit.
+/// The tar block size.
 pub(super) const BLOCK: usize = 512;
 
 /// The footer: a header, one block with the hash, and the two empty blocks that end a tar.
@@ -15,7 +14,7 @@ pub(super) const FOOTER: usize = 4 * BLOCK;
 
 const FOOTER_NAME: &str = "SHA256SUM";
 
-/// Counts and hashes what is written through it.
+/// Counts and hashes the bytes written through it.
 pub(super) struct HashingWriter<W> {
     inner: W,
     context: Context,
@@ -31,7 +30,7 @@ impl<W: Write> HashingWriter<W> {
         }
     }
 
-    /// Of everything so far.
+    /// The size and hash of the bytes written so far.
     pub fn passed(&self) -> Passed {
         Passed {
             bytes: self.bytes,
@@ -75,7 +74,7 @@ pub(super) fn padding(bytes: u64) -> Vec<u8> {
     vec![0; (BLOCK - over) % BLOCK]
 }
 
-/// What stands at the end of a file whose content before it has this hash.
+/// The footer for content with this hash.
 pub(super) fn footer(hash: &str) -> io::Result<Vec<u8>> {
     let text = format!("{hash}\n");
     let mut footer = header(FOOTER_NAME, text.len() as u64)?.as_bytes().to_vec();
@@ -84,7 +83,7 @@ pub(super) fn footer(hash: &str) -> io::Result<Vec<u8>> {
     Ok(footer)
 }
 
-/// The hash that a footer tells, if it is one at all.
+/// The hash in a footer, or `None` if the bytes are not a footer.
 pub(super) fn told_by(footer: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(footer.get(BLOCK..BLOCK + 64)?).ok()?;
     let is_hash = text.chars().all(|c| c.is_ascii_hexdigit());

@@ -1,8 +1,8 @@
-//! What can be restored now: from which moment on the archive leads to its end without a hole. Reads names, manifests and
-//! timeline histories, no backup and no content of a segment, so that it can be asked all the time.
+//! Audits the WAL archive for gaps and determines the point-in-time recovery range. It reads only
+//! listings, manifests, history files and a segment header, so it is cheap to run often.
 //!
-//! Segments are sent several at a time, so the newest few may be there in any order: a hole is only what should
-//! have been there before.
+//! Segments are uploaded concurrently, so the newest few may appear in any order. A missing segment
+//! is a gap only if its upload should have finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,114 +16,116 @@ use crate::manifest::{self, Manifest};
 use crate::names::{self, WalName};
 use crate::{Error, Repository, chain, holds};
 
-/// So many names of missing segments are told.
+/// The number of missing segments that are reported by name.
 const NAMED: usize = 10;
-/// So many segments that a listing did not show are asked for by name, as recovery would. One that a listing forgot is
-/// rare; of a long hole the beginning is enough.
+/// The number of missing segments that are looked up individually, as recovery would. A listing
+/// rarely omits an object, and the start of a long gap is enough.
 const ASKED_AGAIN: usize = 100;
-/// Backups that are pruned while one looks take their WAL along; then it is looked again.
+/// A concurrent prune removes WAL along with its backups, in which case the audit is repeated.
 const TRIES: usize = 3;
 
-/// What was found.
+/// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
-    /// How many backups there are.
+    /// The number of backups.
     pub backups: usize,
-    /// How many segments were looked for and are there.
+    /// The number of needed segments that are present.
     pub segments: usize,
-    /// Every moment from here on can be restored; none without a backup after the last hole.
+    /// The start of the recovery range. `None` if there is no backup after the last gap.
     pub first: Option<First>,
-    /// Recovery from there gets to here.
+    /// The end of the recovery range.
     pub last: Option<Lsn>,
-    /// How many segments are missing.
+    /// The number of missing segments.
     pub missing: usize,
-    /// The names of the first of them.
+    /// The names of the first missing segments.
     pub names: Vec<String>,
-    /// What else is wrong.
+    /// Problems other than gaps.
     pub problems: Vec<String>,
     /// The first files that do not belong in the repository. They are ignored.
     #[serde(default)]
     pub stray: Vec<String>,
-    /// The backups themselves, oldest first.
+    /// The catalog entries of the backups, oldest first.
     #[serde(default)]
     pub catalogue: Vec<CataloguedBackup>,
 }
 
-/// The first moment that can be restored.
+/// The earliest recovery target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct First {
-    /// From this backup.
+    /// The backup ID.
     pub backup: String,
-    /// When it was complete. Unix time in milliseconds.
+    /// The end time of the backup, in Unix milliseconds.
     pub at_unix_ms: i64,
-    /// Where it is consistent.
+    /// The LSN at which the backup becomes consistent.
     pub lsn: Lsn,
 }
 
 impl Survey {
-    /// Whether nothing is missing and nothing else is wrong.
+    /// Whether the audit found no gap and no other problem.
     pub fn is_good(&self) -> bool {
         self.missing == 0 && self.problems.is_empty()
     }
 }
 
-/// The backups of one database, and its WAL.
+/// The backups and WAL of one database.
 #[derive(Clone, Debug, Default)]
 pub struct Held {
     /// Complete backups.
     pub backups: Vec<Manifest>,
-    /// Those that are kept without their later WAL: by a pin, or for an incremental backup.
+    /// The backups that are kept without their later WAL, because of a pin or for an incremental
+    /// backup.
     pub pinned: BTreeSet<String>,
-    /// The archive.
+    /// The WAL archive.
     pub archive: Archive,
-    /// How large segments are; none without segments.
+    /// The WAL segment size. `None` if there are no segments.
     pub size: Option<SegmentSize>,
 }
 
-/// Looks. `archived`: the newest file of which the server was told that it is there.
+/// Audits the archive. `archived` is the newest file that was reported to the server as archived.
 ///
 /// # Errors
-/// The store; a manifest or a pin that cannot be read; backups that come and go all the time.
+/// Fails on a store error, an unreadable manifest or pin, or if the backups change during every
+/// attempt.
 pub async fn look(
     repository: &Repository,
     database: u64,
     archived: Option<&WalName>,
 ) -> Result<Survey, Error> {
     for _ in 0..TRIES {
-        // Backups before WAL: pruning deletes in this order.
+        // List backups before WAL, the order in which pruning deletes them.
         let backups = backups(repository, database).await?;
         let pins = holds::pins(repository, database).await?;
         let archive = Archive::read(repository, database).await?;
-        let mut held = Held {
+        let mut contents = Held {
             backups,
             pinned: pins.into_iter().map(|pin| pin.backup).collect(),
             size: archive.segment_size(repository).await?,
             archive,
         };
-        exempt_pruned_bases(repository, &mut held).await?;
-        // Without the server's progress, only time tells a gap from an upload that is still running.
-        let newest = held
+        exempt_pruned_bases(repository, &mut contents).await?;
+        // Without the server's progress, only waiting distinguishes a gap from a running upload.
+        let newest = contents
             .archive
             .objects
             .keys()
             .rfind(|name| name.is_segment())
             .cloned();
         if archived.is_none() {
-            let (_, missing) = judge(&held, newest.as_ref());
-            held.archive
+            let (_, missing) = judge(&contents, newest.as_ref());
+            contents.archive
                 .await_uploads(repository, database, &missing)
                 .await?;
         }
         let archived = archived.or(newest.as_ref());
-        let (mut found, missing) = judge(&held, archived);
-        let was_there = ask_again(repository, database, &missing, &mut held.archive).await?;
-        if was_there {
-            (found, _) = judge(&held, archived);
+        let (mut found, missing) = judge(&contents, archived);
+        let any_found = ask_again(repository, database, &missing, &mut contents.archive).await?;
+        if any_found {
+            (found, _) = judge(&contents, archived);
         }
         let is_settled = found.missing == 0
-            || ids(&self::backups(repository, database).await?) == ids(&held.backups);
+            || ids(&self::backups(repository, database).await?) == ids(&contents.backups);
         if is_settled {
-            found.catalogue = held.backups.iter().map(Manifest::entry).collect();
+            found.catalogue = contents.backups.iter().map(Manifest::entry).collect();
             let files = repository
                 .list_all(&database.to_string())
                 .await?
@@ -136,33 +138,33 @@ pub async fn look(
         }
     }
     Err(Error::Refused(
-        "backups were pruned each time while it was looked".to_owned(),
+        "could not audit the WAL archive: backups were pruned during every attempt".to_owned(),
     ))
 }
 
-/// Retention keeps a backup that another one builds on, but not the WAL between them.
-async fn exempt_pruned_bases(repository: &Repository, held: &mut Held) -> Result<(), Error> {
-    let needed: BTreeSet<&String> = held.backups.iter().flat_map(Manifest::builds_on).collect();
-    let bases: Vec<&Manifest> = held
+/// Retention keeps the ancestors of a backup, but not the WAL between them.
+async fn exempt_pruned_bases(repository: &Repository, contents: &mut Held) -> Result<(), Error> {
+    let needed: BTreeSet<&String> = contents.backups.iter().flat_map(Manifest::builds_on).collect();
+    let bases: Vec<&Manifest> = contents
         .backups
         .iter()
         .filter(|backup| needed.contains(&backup.id))
         .collect();
     let oldest = bases.iter().min_by_key(|backup| backup.began_unix_ms);
-    let (Some(oldest), Some(size)) = (oldest, held.size) else {
+    let (Some(oldest), Some(size)) = (oldest, contents.size) else {
         return Ok(());
     };
     let pruned = archive::pruned_since(repository, oldest).await?;
     for backup in bases {
-        let question = Question {
+        let query = Question {
             backup,
             until: None,
             archived: None,
             size,
         };
-        let missing = audit::trace(&held.archive, question).missing;
+        let missing = audit::trace(&contents.archive, query).missing;
         if missing.iter().any(|name| pruned.contains(name)) {
-            held.pinned.insert(backup.id.clone());
+            contents.pinned.insert(backup.id.clone());
         }
     }
     Ok(())
@@ -180,100 +182,100 @@ async fn backups(repository: &Repository, database: u64) -> Result<Vec<Manifest>
     Ok(found)
 }
 
-/// Whether one of them is there all the same.
+/// Looks up missing segments individually and adds those that exist. Returns whether any did.
 async fn ask_again(
     repository: &Repository,
     database: u64,
     missing: &[WalName],
     archive: &mut Archive,
 ) -> Result<bool, Error> {
-    let mut was_there = false;
+    let mut any_found = false;
     for name in missing.iter().take(ASKED_AGAIN) {
         let objects = repository.list(&name.folder(database)).await?;
         if !objects.is_empty() {
             archive.objects.insert(name.clone(), objects);
-            was_there = true;
+            any_found = true;
         }
     }
-    Ok(was_there)
+    Ok(any_found)
 }
 
-/// Judges, and tells every segment that is missing.
-pub fn judge(held: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalName>) {
+/// Evaluates a listing, and returns the report and every missing segment.
+pub fn judge(contents: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalName>) {
     let mut found = Survey {
-        backups: held.backups.len(),
+        backups: contents.backups.len(),
         ..Survey::default()
     };
     let mut all_missing = BTreeSet::new();
-    for backup in &held.backups {
-        if let Err(missing) = chain::of(&held.backups, backup) {
+    for backup in &contents.backups {
+        if let Err(missing) = chain::of(&contents.backups, backup) {
             found.problems.push(chain::broken(&backup.id, missing));
         }
     }
-    // Without a segment any size gives the same answer.
-    let Some(size) = held.size.or_else(|| SegmentSize::new(16 << 20)) else {
+    // Without segments, any size gives the same result.
+    let Some(size) = contents.size.or_else(|| SegmentSize::new(16 << 20)) else {
         return (found, Vec::new());
     };
     let archived = archived.filter(|name| name.is_segment());
     let archived = archived.and_then(|name| size.segment(name));
-    let main = held.archive.main_line(&held.backups);
-    if let Some(told) = archived.filter(|told| told.timeline > main) {
+    let main = contents.archive.main_line(&contents.backups);
+    if let Some(reported) = archived.filter(|reported| reported.timeline > main) {
         found.problems.push(format!(
-            "the server archives on timeline {}, and nothing of it is in the archive",
-            told.timeline
+            "the server is archiving timeline {}, but the archive has no files of that timeline",
+            reported.timeline
         ));
     }
-    // What was told of a branch that was left says nothing about the main line.
-    let path = lineage::path(&held.archive.histories, main);
-    let archived = archived.filter(|told| {
-        told.timeline > main
-            || lineage::timeline_of(&path, size, told.number) == Some(told.timeline)
+    // Progress on an abandoned timeline is irrelevant to the newest one.
+    let path = lineage::path(&contents.archive.histories, main);
+    let archived = archived.filter(|reported| {
+        reported.timeline > main
+            || lineage::timeline_of(&path, size, reported.number) == Some(reported.timeline)
     });
-    let settled = settled(held, size).max(archived.map(|told| told.number));
-    let lines = lines(held);
-    if !held.backups.is_empty() && !lines.contains_key(&main) {
+    let settled = settled(contents, size).max(archived.map(|reported| reported.number));
+    let lines = lines(contents);
+    if !contents.backups.is_empty() && !lines.contains_key(&main) {
         found
             .problems
-            .push(format!("no backup leads to timeline {main}, the newest"));
+            .push(format!("no backup leads to the newest timeline {main}"));
     }
     for (timeline, bases) in lines {
         let to = archived
-            .map(|told| told.number)
+            .map(|reported| reported.number)
             .filter(|_| timeline == main);
         let trace = |backup: &Manifest| {
-            let question = Question {
+            let query = Question {
                 backup,
                 until: None,
                 archived: to,
                 size,
             };
-            audit::trace(&held.archive, question)
+            audit::trace(&contents.archive, query)
         };
         let Some(oldest) = bases.first() else {
             continue;
         };
-        let answer = trace(oldest);
-        found.segments += answer.segments.len();
-        for problem in answer.problems {
+        let continuity = trace(oldest);
+        found.segments += continuity.segments.len();
+        for problem in continuity.problems {
             if !found.problems.contains(&problem) {
                 found.problems.push(problem);
             }
         }
-        let number = |name: &WalName| size.segment(name).map(|it| it.number);
-        let missing = answer.missing.into_iter();
-        let missing = missing.filter(|it| number(it) <= settled);
+        let number = |name: &WalName| size.segment(name).map(|segment| segment.number);
+        let missing = continuity.missing.into_iter();
+        let missing = missing.filter(|name| number(name) <= settled);
         let missing: Vec<WalName> = missing.collect();
         if timeline == main {
-            let hole = missing.last().and_then(number);
+            let gap = missing.last().and_then(number);
             let after = bases.iter();
             let first = after
-                .filter(|it| hole.is_none_or(|hole| size.number(it.end) > hole))
-                .min_by_key(|it| it.ended_unix_ms);
-            found.last = first.map(|it| trace(it).last);
-            found.first = first.map(|it| First {
-                backup: it.id.clone(),
-                at_unix_ms: it.ended_unix_ms,
-                lsn: it.end,
+                .filter(|backup| gap.is_none_or(|gap| size.number(backup.end) > gap))
+                .min_by_key(|backup| backup.ended_unix_ms);
+            found.last = first.map(|backup| trace(backup).last);
+            found.first = first.map(|backup| First {
+                backup: backup.id.clone(),
+                at_unix_ms: backup.ended_unix_ms,
+                lsn: backup.end,
             });
         }
         all_missing.extend(missing);
@@ -285,24 +287,26 @@ pub fn judge(held: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalName>) 
     (found, all_missing)
 }
 
-/// Up to this number everything must be there, by what is there.
-fn settled(held: &Held, size: SegmentSize) -> Option<u64> {
-    let names = held.archive.objects.keys().filter(|it| it.is_segment());
-    let newest = names.filter_map(|it| size.segment(it)).map(|it| it.number);
+/// The highest segment number whose upload must have finished, judging by the newest archived
+/// segment.
+fn settled(contents: &Held, size: SegmentSize) -> Option<u64> {
+    let names = contents.archive.objects.keys().filter(|name| name.is_segment());
+    let newest = names.filter_map(|name| size.segment(name)).map(|segment| segment.number);
     newest.max()?.checked_sub(IN_FLIGHT)
 }
 
-/// By the timeline that recovery gets to: the backups from which it may go on to any later moment; first the one that needs most of the archive.
-fn lines(held: &Held) -> BTreeMap<TimelineId, Vec<&Manifest>> {
-    let newest = held.backups.iter().max_by_key(|it| it.ended_unix_ms);
+/// The backups that are bases for recovery, grouped by the newest timeline they reach. In each
+/// group, the one that needs the most WAL comes first.
+fn lines(contents: &Held) -> BTreeMap<TimelineId, Vec<&Manifest>> {
+    let newest = contents.backups.iter().max_by_key(|backup| backup.ended_unix_ms);
     let mut found: BTreeMap<TimelineId, Vec<&Manifest>> = BTreeMap::new();
-    for backup in &held.backups {
-        let is_newest = newest.is_some_and(|it| it.id == backup.id);
-        let is_whole = chain::of(&held.backups, backup).is_ok();
-        if held.pinned.contains(&backup.id) && !is_newest || !is_whole {
+    for backup in &contents.backups {
+        let is_newest = newest.is_some_and(|newest| newest.id == backup.id);
+        let is_complete = chain::of(&contents.backups, backup).is_ok();
+        if contents.pinned.contains(&backup.id) && !is_newest || !is_complete {
             continue;
         }
-        let histories = &held.archive.histories;
+        let histories = &contents.archive.histories;
         let line = lineage::newest(histories, backup.timeline, backup.end);
         found.entry(line).or_default().push(backup);
     }

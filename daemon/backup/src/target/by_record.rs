@@ -14,12 +14,12 @@ use crate::{Error, lineage};
 impl Chooser {
     pub fn by_position(&self, at: Lsn) -> Choice {
         let others = self.on_branches(|timeline, fork| {
-            let line = self.source.line(timeline)?;
+            let wal = self.source.line(timeline)?;
             if fork < at
-                && line.archived.contains(&line.number(at))
-                && let Some(end) = line.end_of_record_at(at)?
+                && wal.archived.contains(&wal.number(at))
+                && let Some(end) = wal.end_of_record_at(at)?
             {
-                return Ok(line
+                return Ok(wal
                     .last_commit(fork, end)?
                     .filter(|commit| commit.start >= fork));
             }
@@ -109,13 +109,13 @@ impl Chooser {
 
     /// Describes the first WAL after `from` that a search along `timeline` cannot see.
     fn missing(&self, timeline: TimelineId, from: Lsn) -> Result<Option<String>, Error> {
-        let line = self.source.line(timeline)?;
-        let number = line.first_incomplete(line.number(from));
-        let name = line.name(number)?;
-        Ok(if line.is_pruned(number) {
+        let wal = self.source.line(timeline)?;
+        let number = wal.first_incomplete(wal.number(from));
+        let name = wal.name(number)?;
+        Ok(if wal.is_pruned(number) {
             Some(format!("WAL from segment {} was pruned", name.as_str()))
         } else {
-            (number < line.end())
+            (number < wal.end())
                 .then(|| format!("it may be in the gap at segment {}", name.as_str()))
         })
     }
@@ -131,11 +131,11 @@ impl Chooser {
 
     /// Searches after each backup in turn, newest first, because most targets are recent.
     fn find_on(&self, timeline: TimelineId, from: Lsn) -> Result<Option<Event>, Error> {
-        let line = self.source.line(timeline)?;
+        let wal = self.source.line(timeline)?;
         let (mut last, mut failure) = (u64::MAX, None);
         for &start in self.starts(timeline, from).iter().rev() {
-            let numbers = line.available(start).take_while(|number| *number <= last);
-            match line.find(numbers, |event| event.start >= start && self.matches(event)) {
+            let numbers = wal.available(start).take_while(|number| *number <= last);
+            match wal.find(numbers, |event| event.start >= start && self.matches(event)) {
                 Ok(None) => {}
                 // A transaction ends once, but a name can be used again.
                 Ok(found) => {
@@ -149,7 +149,7 @@ impl Chooser {
                 }
                 Err(error) => failure = Some(error),
             }
-            last = line.number(start);
+            last = wal.number(start);
         }
         failure.map_or(Ok(None), Err)
     }

@@ -33,7 +33,7 @@ impl Chooser {
         let path = self.path(timeline);
         let rival = unknown
             .iter()
-            .rfind(|other| path.iter().all(|stretch| stretch.timeline != **other));
+            .rfind(|other| path.iter().all(|span| span.timeline != **other));
         Ok(match rival {
             Some(&rival) if !self.was_in_use(started, timeline, at)? => Choice {
                 is_tentative: true,
@@ -52,14 +52,14 @@ impl Chooser {
         let fork = self.source.line(timeline)?.fork();
         let descendant = self.descendant(timeline).map(|(_, descendant)| descendant);
         for along in [timeline].into_iter().chain(descendant) {
-            let (line, end) = (self.source.line(along)?, self.end_of(timeline, along));
+            let (wal, end) = (self.source.line(along)?, self.end_of(timeline, along));
             let is_own = |event: &Event| (fork..end).contains(&event.start) && event.time.is_some();
-            let mut unread = line.number(fork);
-            for number in line
+            let mut unread = wal.number(fork);
+            for number in wal
                 .available(fork)
-                .take_while(|number| *number <= line.number(end))
+                .take_while(|number| *number <= wal.number(end))
             {
-                let Ok(events) = line.events(number) else {
+                let Ok(events) = wal.events(number) else {
                     continue;
                 };
                 match events.into_iter().find(is_own) {
@@ -80,12 +80,12 @@ impl Chooser {
         along: TimelineId,
         at: Timestamp,
     ) -> Result<bool, Error> {
-        let (line, end) = (self.source.line(along)?, self.end_of(timeline, along));
-        let numbers = line.available(Lsn::ZERO).rev();
+        let (wal, end) = (self.source.line(along)?, self.end_of(timeline, along));
+        let numbers = wal.available(Lsn::ZERO).rev();
         let last = numbers
-            .filter(|number| *number <= line.number(end))
+            .filter(|number| *number <= wal.number(end))
             .find_map(|number| {
-                let events = line.events(number).ok()?.into_iter();
+                let events = wal.events(number).ok()?.into_iter();
                 events
                     .filter(|event| event.start < end)
                     .filter_map(|event| event.time)
@@ -100,18 +100,18 @@ impl Chooser {
         let Some((fork, descendant)) = self.descendant(timeline) else {
             return Ok(timeline);
         };
-        let line = self.source.line(timeline)?;
+        let wal = self.source.line(timeline)?;
         let is_abandoned = |event: &Event| event.start >= fork && event.commit_time().is_some();
-        let gap = line.first_incomplete(line.number(fork));
-        let is_needed = match line.find(line.available(fork), is_abandoned) {
-            Ok(Some(first)) if line.number(first.start) <= gap => {
+        let gap = wal.first_incomplete(wal.number(fork));
+        let is_needed = match wal.find(wal.available(fork), is_abandoned) {
+            Ok(Some(first)) if wal.number(first.start) <= gap => {
                 let other = self.source.line(descendant)?;
-                let number = line.number(fork);
+                let number = wal.number(fork);
                 first.time <= Some(at)
                     || !other.archived.contains(&number)
                     || other.events(number).is_err()
             }
-            Ok(None) if !line.is_pruned(gap) && gap >= line.end() => false,
+            Ok(None) if !wal.is_pruned(gap) && gap >= wal.end() => false,
             // Missing or damaged WAL may hide an abandoned commit.
             _ => !self.was_in_use(timeline, descendant, at)?,
         };
@@ -130,7 +130,7 @@ impl Chooser {
     fn fork_from(&self, timeline: TimelineId, along: TimelineId) -> Option<Lsn> {
         self.path(along)
             .iter()
-            .find(|stretch| stretch.timeline == timeline)?
+            .find(|span| span.timeline == timeline)?
             .until
     }
 

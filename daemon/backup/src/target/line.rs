@@ -144,7 +144,7 @@ impl Line<'_> {
     pub fn fork(&self) -> Lsn {
         self.path
             .iter()
-            .filter_map(|stretch| stretch.until)
+            .filter_map(|span| span.until)
             .max()
             .unwrap_or(Lsn::ZERO)
     }
@@ -256,10 +256,10 @@ impl Line<'_> {
         }
         // Until a timeline's first segment is archived, its parent's copy has the part before the fork.
         let newest = lineage::timeline_of(&self.path, size, number);
-        let stretches = self.path.iter().rev().filter(|stretch| {
-            Some(stretch.timeline) <= newest && stretch.until.is_none_or(|until| until > begin)
+        let spans = self.path.iter().rev().filter(|span| {
+            Some(span.timeline) <= newest && span.until.is_none_or(|until| until > begin)
         });
-        for &Stretch { timeline, until } in stretches {
+        for &Stretch { timeline, until } in spans {
             if !self.fetch_file(&size.name(Segment { timeline, number }), &file)? {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Level archive: the WAL from the backup to the target, without a hole, read to the last byte.
+//! The `archive` verification level: checks that WAL is continuous from the backup to the target,
+//! and reads all of it.
 
 use cluster_core::model::Lsn;
 use futures_util::StreamExt;
@@ -13,10 +14,9 @@ use crate::manifest::Manifest;
 use crate::names::WalName;
 use crate::{Error, Repository, names, streams};
 
-/// So many segments are read at once.
 const AT_ONCE: usize = 4;
 
-/// Follows the archive and reads what recovery will read.
+/// Reads and validates every segment that recovery would read.
 pub async fn look(
     repository: &Repository,
     backup: &Manifest,
@@ -46,18 +46,18 @@ async fn follow(
             None
         }
     };
-    // Without a segment any size gives the same answer.
+    // Without segments, any size gives the same result.
     let fallback = || SegmentSize::new(16 << 20);
     let Some(size) = size.or_else(fallback) else {
         return Ok(());
     };
-    let question = Question {
+    let query = Question {
         backup,
         until,
         archived: None,
         size,
     };
-    let found = audit::follow(&archive, question);
+    let found = audit::follow(&archive, query);
     findings.problems.extend(found.problems);
     measured.segment_bytes = Some(size.bytes());
     measured.timeline = Some(found.timeline);
@@ -76,7 +76,7 @@ async fn follow(
     while let Some(read) = read.next().await {
         match read {
             Ok(Ok(read)) => bytes += read,
-            Ok(Err(why)) => findings.problems.push(why),
+            Ok(Err(reason)) => findings.problems.push(reason),
             Err(error) => findings.problems.push(chain(&error)),
         }
     }
@@ -94,7 +94,8 @@ async fn follow(
     Ok(())
 }
 
-/// How much one object holds, or what is wrong with its content although it is what was stored.
+/// Returns the size of an object. The inner error describes an object that matches its hash but is
+/// not the expected segment.
 async fn read(
     repository: &Repository,
     database: u64,
@@ -102,35 +103,35 @@ async fn read(
     name: &WalName,
     object: &str,
 ) -> Result<Result<u64, String>, Error> {
-    let wanted = names::hash_of(object).unwrap_or_default().to_owned();
+    let expected_hash = names::hash_of(object).unwrap_or_default().to_owned();
     let failed = streams::broken("read", object);
-    let read = streams::read_object(repository, object, Some(&wanted), move |content| {
+    let read = streams::read_object(repository, object, Some(&expected_hash), move |content| {
         let mut head = Vec::new();
         let limit = SegmentHeader::BYTES as u64;
-        let begun = content.take(limit).read_to_end(&mut head);
-        let begun = begun.map_err(&failed)? as u64;
+        let head_bytes = content.take(limit).read_to_end(&mut head);
+        let head_bytes = head_bytes.map_err(&failed)? as u64;
         let rest = std::io::copy(content, &mut std::io::sink()).map_err(&failed)?;
-        Ok((SegmentHeader::parse(&head), begun + rest))
+        Ok((SegmentHeader::parse(&head), head_bytes + rest))
     });
     let (header, bytes) = read.await?;
-    let begin = size.segment(name).map(|it| size.begin(it.number).0);
-    let why = match header {
-        None => Some("does not begin as WAL does".to_owned()),
+    let begin = size.segment(name).map(|segment| size.begin(segment.number).0);
+    let reason = match header {
+        None => Some("has an invalid WAL segment header".to_owned()),
         Some(header) if header.database != database => {
-            Some(format!("is WAL of another database ({})", header.database))
+            Some(format!("contains WAL of another database ({})", header.database))
         }
         Some(header) if Some(header.begin) != begin => Some(format!(
-            "holds WAL of another place ({})",
+            "contains WAL of another position ({})",
             Lsn(header.begin)
         )),
         Some(_) if bytes != size.bytes() => Some(format!(
-            "holds {bytes} bytes, a segment has {}",
+            "has {bytes} bytes, but the segment size is {}",
             size.bytes()
         )),
         Some(_) => None,
     };
-    Ok(match why {
-        Some(why) => Err(format!("{object} {why}")),
+    Ok(match reason {
+        Some(reason) => Err(format!("{object} {reason}")),
         None => Ok(bytes),
     })
 }

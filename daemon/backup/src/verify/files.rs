@@ -1,4 +1,5 @@
-//! Level files: every object of a backup is there and holds what was stored. Nothing is written.
+//! The `files` verification level: checks that every object of a backup exists and matches its
+//! hash. Writes nothing.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -12,42 +13,42 @@ use crate::chain::broken;
 use crate::manifest::{self, Manifest, StoredFile};
 use crate::{Error, Repository, blocks, streams};
 
-/// What was read.
+/// The result of the `files` level.
 #[derive(Debug)]
 pub struct Seen {
-    /// The level.
+    /// The findings.
     pub findings: Findings,
-    /// How much was read, before compression. Unit: bytes.
+    /// The uncompressed bytes read.
     pub bytes: u64,
 }
 
-/// One archive of a directory as it was read.
+/// The contents of one tar archive.
 struct Unpacked {
     files: BTreeMap<String, u64>,
     problem: Option<String>,
     bytes: u64,
 }
 
-/// Reads everything that the manifest lists, and the same of the backups that it builds on.
+/// Reads every file of the backup and of its ancestors.
 pub async fn look(repository: &Repository, backup: &Manifest) -> Seen {
     let began = Instant::now();
-    let mut seen = look_at(repository, backup).await;
+    let mut result = look_at(repository, backup).await;
     for id in backup.builds_on() {
         let problem = match manifest::read(repository, backup.database, id).await {
-            Ok(Some(before)) => {
-                let also = look_at(repository, &before).await;
-                seen.bytes += also.bytes;
-                seen.findings.checked.extend(also.findings.checked);
-                seen.findings.problems.extend(also.findings.problems);
+            Ok(Some(ancestor)) => {
+                let ancestor_result = look_at(repository, &ancestor).await;
+                result.bytes += ancestor_result.bytes;
+                result.findings.checked.extend(ancestor_result.findings.checked);
+                result.findings.problems.extend(ancestor_result.findings.problems);
                 continue;
             }
             Ok(None) => broken(&backup.id, id),
             Err(error) => chain(&error),
         };
-        seen.findings.problems.push(problem);
+        result.findings.problems.push(problem);
     }
-    seen.findings = seen.findings.end(began.elapsed());
-    seen
+    result.findings = result.findings.end(began.elapsed());
+    result
 }
 
 async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
@@ -57,8 +58,8 @@ async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
             Ok(problems) => findings.problems.extend(problems),
             Err(error) => findings.problems.push(chain(&error)),
         }
-        let what = "pgbackrest verify: each file of the repository by its checksum";
-        findings.checked.push(what.to_owned());
+        let description = "pgbackrest verify: the checksum of every file in the repository";
+        findings.checked.push(description.to_owned());
         let bytes = backup.bytes();
         return Seen { findings, bytes };
     }
@@ -68,7 +69,7 @@ async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
     for file in &backup.files {
         let object = match file.pieces.len() {
             0 => backup.object(&file.name),
-            pieces => format!("{} ({pieces} pieces)", backup.object(&file.name)),
+            pieces => format!("{} ({pieces} chunks)", backup.object(&file.name)),
         };
         let read = match file.name.ends_with(".tar") {
             true => read_tar(repository, &object, backup, file).await,
@@ -84,11 +85,11 @@ async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
                 bytes += read.bytes;
                 if read.bytes != file.bytes {
                     findings.problems.push(format!(
-                        "{object} holds {} bytes, {} were stored",
+                        "{object} has {} bytes, expected {}",
                         read.bytes, file.bytes
                     ));
                 }
-                let problem = read.problem.map(|why| format!("{object}: {why}"));
+                let problem = read.problem.map(|reason| format!("{object}: {reason}"));
                 findings.problems.extend(problem);
                 found.extend(read.files);
             }
@@ -105,11 +106,11 @@ async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
     } else {
         &["base.tar", "backup_manifest"]
     };
-    for &wanted in required {
-        if !backup.files.iter().any(|file| file.name == wanted) {
+    for &name in required {
+        if !backup.files.iter().any(|file| file.name == name) {
             findings
                 .problems
-                .push(format!("the manifest of {} lists no {wanted}", backup.id));
+                .push(format!("the manifest of {} lists no {name}", backup.id));
         }
     }
     match listed {
@@ -121,7 +122,7 @@ async fn look_at(repository: &Repository, backup: &Manifest) -> Seen {
     Seen { findings, bytes }
 }
 
-/// What PostgreSQL lists against what the archives hold; only when all of them could be read.
+/// Compares `backup_manifest` with the archives' contents, provided that all of them could be read.
 fn compare(findings: &mut Findings, listed: &Listed, found: &BTreeMap<String, u64>) {
     findings.problems.extend(listed.problems.iter().cloned());
     if !findings.problems.is_empty() {
@@ -131,10 +132,10 @@ fn compare(findings: &mut Findings, listed: &Listed, found: &BTreeMap<String, u6
         match found.get(path) {
             Some(found) if found == size => {}
             Some(found) => findings.problems.push(format!(
-                "{path} has {found} bytes, PostgreSQL's backup_manifest says {size}"
+                "{path} has {found} bytes, but backup_manifest lists {size}"
             )),
             None => findings.problems.push(format!(
-                "{path} of PostgreSQL's backup_manifest is in no archive of the backup"
+                "{path} is listed in backup_manifest but missing from the backup"
             )),
         }
     }
@@ -164,7 +165,7 @@ async fn read_tar(
         } else {
             Ok(())
         };
-        // The rest of it, so that the hash is of the whole.
+        // Drain the rest, so that the hash covers the whole file.
         let rest = std::io::copy(&mut counted, &mut std::io::sink());
         rest.map_err(streams::broken("read", &name))?;
         Ok(Unpacked {
@@ -198,14 +199,14 @@ async fn read_manifest(
     backup: &Manifest,
     file: &StoredFile,
 ) -> Result<(Unpacked, Option<Listed>), Error> {
-    let is_ours = file.name == "backup_manifest";
+    let is_postgres_manifest = file.name == "backup_manifest";
     let (name, of) = (object.to_owned(), backup.clone());
     let read = streams::read_file(repository, backup, file, move |content| {
         let mut text = Vec::new();
         content
             .read_to_end(&mut text)
             .map_err(streams::broken("read", &name))?;
-        let listed = is_ours.then(|| postgres_manifest::read(&text, &of));
+        let listed = is_postgres_manifest.then(|| postgres_manifest::read(&text, &of));
         let read = Unpacked {
             files: BTreeMap::new(),
             problem: None,

@@ -1,4 +1,5 @@
-//! Reports that are kept: `<database>/verification/<time>-<id>.json`, never changed.
+//! Stores verification reports as immutable objects named
+//! `<database>/verification/<time>-<id>.json`.
 
 use bytes::Bytes;
 
@@ -11,28 +12,28 @@ fn folder(database: u64) -> String {
     format!("{database}/verification")
 }
 
-/// Keeps it; says under which name.
+/// Stores a report and returns its object name.
 ///
 /// # Errors
-/// The store; one of this name is there.
+/// Fails on a store error, or if the name exists.
 pub async fn keep(repository: &Repository, report: &Report) -> Result<String, Error> {
     let second = report.began_unix_ms - report.began_unix_ms.rem_euclid(1000);
     let time = moment(second).replace(['-', ':'], "");
     let name = format!("{}/{time}-{}.json", folder(report.database), report.id);
     let text = serde_json::to_vec_pretty(report).map_err(|error| Error::BadDocument {
         name: name.clone(),
-        why: error.to_string(),
+        reason: error.to_string(),
     })?;
     match repository.put_new(&name, Bytes::from(text)).await? {
         Put::Stored => Ok(name),
-        Put::WasThere => Err(Error::Refused(format!("{name} is there already"))),
+        Put::WasThere => Err(Error::Refused(format!("{name} already exists"))),
     }
 }
 
-/// All of them, oldest first.
+/// Lists all stored reports, oldest first.
 ///
 /// # Errors
-/// The store; one that cannot be read.
+/// Fails on a store error or an unreadable report.
 pub async fn list(repository: &Repository) -> Result<Vec<Report>, Error> {
     let mut found = Vec::new();
     for database in repository.folders("").await? {
@@ -50,13 +51,13 @@ pub async fn list(repository: &Repository) -> Result<Vec<Report>, Error> {
 }
 
 fn parse(name: &str, text: &[u8]) -> Result<Report, Error> {
-    let bad = |why: String| Error::BadDocument {
+    let invalid = |reason: String| Error::BadDocument {
         name: name.to_owned(),
-        why,
+        reason,
     };
-    let report: Report = serde_json::from_slice(text).map_err(|error| bad(error.to_string()))?;
+    let report: Report = serde_json::from_slice(text).map_err(|error| invalid(error.to_string()))?;
     match report.format {
         FORMAT => Ok(report),
-        other => Err(bad(format!("format {other}; this version knows {FORMAT}"))),
+        other => Err(invalid(format!("unsupported format {other}; this version supports {FORMAT}"))),
     }
 }

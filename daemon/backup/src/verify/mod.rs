@@ -1,6 +1,7 @@
-//! Is a backup good? In levels, each of which tells everything that it finds wrong at once.
+//! Verifies backups in levels, each of which reports all the problems it finds.
 //!
-//! Here is what can be told from the repository alone. Starting a PostgreSQL from it is for the program.
+//! This module has the levels that need only the repository. The `clusterd-backup` binary
+//! implements those that start PostgreSQL.
 
 pub mod archive;
 pub mod files;
@@ -15,15 +16,15 @@ use crate::manifest::{self, Manifest};
 use crate::restore::Target;
 use crate::{Error, Repository, names};
 
-/// Chooses the backup that a restore would take, or the one that is named; a manifest that cannot be read
-/// is a problem, not an end.
+/// Chooses the named backup, or the one that a restore would use. An unreadable manifest is
+/// returned as a problem, not as an error.
 ///
 /// # Errors
-/// The repository cannot be listed.
+/// Fails if the repository cannot be listed.
 pub async fn choose(
     repository: &Repository,
-    own: Option<u64>,
-    wanted: Option<&str>,
+    only_database: Option<u64>,
+    backup_id: Option<&str>,
     target: &Target,
 ) -> Result<(Option<Manifest>, Vec<String>), Error> {
     let mut found = Vec::new();
@@ -32,11 +33,11 @@ pub async fn choose(
         let Ok(database) = database.parse() else {
             continue;
         };
-        if own.is_some_and(|own| own != database) {
+        if only_database.is_some_and(|only_database| only_database != database) {
             continue;
         }
         for id in repository.folders(&names::backups(database)).await? {
-            if wanted.is_some_and(|wanted| wanted != id) {
+            if backup_id.is_some_and(|backup_id| backup_id != id) {
                 continue;
             }
             match manifest::read(repository, database, &id).await {
@@ -44,13 +45,13 @@ pub async fn choose(
                     found.push(manifest);
                 }
                 Ok(Some(manifest)) => problems.push(format!(
-                    "the manifest of {id} is damaged: it says it is of backup {} of database {}",
+                    "the manifest of {id} is damaged: it describes backup {} of database {}",
                     manifest.id, manifest.database
                 )),
-                // It is being taken, or was given up.
-                Ok(None) if wanted.is_none() => {}
+                // The backup is in progress or was aborted.
+                Ok(None) if backup_id.is_none() => {}
                 Ok(None) => problems.push(format!(
-                    "backup {id} has no manifest: it is being taken, was given up, or was pruned"
+                    "backup {id} has no manifest: it is in progress, was aborted or was pruned"
                 )),
                 Err(error) => problems.push(chain(&error)),
             }
@@ -61,7 +62,8 @@ pub async fn choose(
         found.iter().map(|backup| backup.database).collect();
     if databases.len() > 1 {
         problems.push(format!(
-            "the repository holds backups of several databases ({databases:?}): name a backup"
+            "the repository contains backups of several databases ({}): select \
+             one with --backup", databases.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
         ));
         return Ok((None, problems));
     }
@@ -71,8 +73,8 @@ pub async fn choose(
         .rev()
         .find(|backup| target.may_follow(backup));
     if chosen.is_none() && problems.is_empty() {
-        problems.push(match (wanted, any) {
-            (_, true) => "no backup was complete before the target".to_owned(),
+        problems.push(match (backup_id, any) {
+            (_, true) => "no backup ended before the target".to_owned(),
             (Some(id), false) => format!("there is no backup named {id}"),
             (None, false) => format!("there is no backup in {}", repository.place()),
         });

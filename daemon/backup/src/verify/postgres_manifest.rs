@@ -1,4 +1,4 @@
-//! PostgreSQL's own `backup_manifest`: its checksum, the files it lists, the WAL it needs.
+//! Validates PostgreSQL's `backup_manifest`: its checksum, file list and WAL ranges.
 
 use std::collections::BTreeMap;
 
@@ -35,16 +35,16 @@ struct Range {
     end: String,
 }
 
-/// What it says of the backup.
+/// The parsed content of a `backup_manifest`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listed {
-    /// The size of each file. Unit: bytes.
+    /// The size of each file, in bytes.
     pub files: BTreeMap<String, u64>,
-    /// Everything that is wrong with it.
+    /// The problems found.
     pub problems: Vec<String>,
 }
 
-/// Reads it; `backup` must say the same of the WAL.
+/// Parses a `backup_manifest`, and checks that its WAL ranges match `backup`.
 pub fn read(text: &[u8], backup: &Manifest) -> Listed {
     let mut listed = Listed::default();
     let document: Document = match serde_json::from_slice(text) {
@@ -52,25 +52,26 @@ pub fn read(text: &[u8], backup: &Manifest) -> Listed {
         Err(error) => {
             listed
                 .problems
-                .push(format!("backup_manifest cannot be read: {error}"));
+                .push(format!("could not parse backup_manifest: {error}"));
             return listed;
         }
     };
-    // The checksum is of everything before the last line, which holds it.
+    // The checksum covers everything before the last line, which contains it.
     let body = text.strip_suffix(b"\n").unwrap_or(text);
     let until = body.iter().rposition(|byte| *byte == b'\n');
     let found = streams::hash(&text[..until.map_or(0, |at| at + 1)]);
     if found != document.checksum {
         listed.problems.push(format!(
-            "backup_manifest is damaged: its own checksum is {}, its content has {found}",
+            "backup_manifest is damaged: its own checksum is {}, but its content hashes to \
+             {found}",
             document.checksum
         ));
     }
-    if let Some(why) = differs(&document.wal_ranges, backup) {
-        listed.problems.push(why);
+    if let Some(reason) = differs(&document.wal_ranges, backup) {
+        listed.problems.push(reason);
     }
     for file in document.files {
-        // One whose name is no UTF-8 has another field; pg_verifybackup looks at those.
+        // A file name that is not UTF-8 is in another field. `pg_verifybackup` checks those files.
         if let Some(path) = file.path {
             listed.files.insert(path, file.size);
         }
@@ -78,26 +79,26 @@ pub fn read(text: &[u8], backup: &Manifest) -> Listed {
     listed
 }
 
-/// A backup that spans timelines has a range for each, the newest first: its start is the first position of
-/// all, its end and its timeline are of the last one.
+/// A backup that spans timelines has one range for each, newest first. Its start is the lowest LSN;
+/// its end and timeline are those of the range that ends last.
 fn differs(ranges: &[Range], backup: &Manifest) -> Option<String> {
     let position = |text: &str| text.parse::<Lsn>().ok();
-    let start = ranges.iter().filter_map(|it| position(&it.start)).min();
-    let last = ranges.iter().max_by_key(|it| position(&it.end));
-    let end = last.and_then(|it| position(&it.end));
-    let timeline = last.map(|it| TimelineId(it.timeline));
+    let start = ranges.iter().filter_map(|range| position(&range.start)).min();
+    let last = ranges.iter().max_by_key(|range| position(&range.end));
+    let end = last.and_then(|range| position(&range.end));
+    let timeline = last.map(|range| TimelineId(range.timeline));
     let is_same =
         (start, end, timeline) == (Some(backup.start), Some(backup.end), Some(backup.timeline));
-    let said: Vec<String> = ranges
+    let described: Vec<String> = ranges
         .iter()
-        .map(|it| words(TimelineId(it.timeline), &it.start, &it.end))
+        .map(|range| words(TimelineId(range.timeline), &range.start, &range.end))
         .collect();
     let (start, end) = (backup.start.to_string(), backup.end.to_string());
     (!is_same).then(|| {
         format!(
-            "the manifest says {}, PostgreSQL's backup_manifest {}",
+            "the manifest has {}, but PostgreSQL's backup_manifest has {}",
             words(backup.timeline, &start, &end),
-            said.join(" and ")
+            described.join(" and ")
         )
     })
 }

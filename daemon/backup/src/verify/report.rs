@@ -1,4 +1,4 @@
-//! What a verification found: one document, kept as it is.
+//! The report of a verification, as it is printed and stored.
 
 use std::fmt::Write as _;
 
@@ -7,25 +7,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::restore::moment;
 
-/// The version of this document.
+/// The format version of [`Report`].
 pub const FORMAT: u32 = 1;
 
-/// How far a verification goes; each level includes those before it.
+/// The depth of a verification. Each level includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// Every object of the backup is there and has the content that was stored.
+    /// Every object of the backup exists and matches its hash.
     Files,
-    /// The archive leads from the backup to the target without a hole.
+    /// The archive has continuous WAL from the backup to the target.
     Archive,
-    /// A real PostgreSQL starts from it and reaches the target, and its tables and indexes are whole.
+    /// PostgreSQL starts from the backup and reaches the target, and its tables and indexes are
+    /// intact.
     Start,
-    /// At one position its tables hold what those of a running standby did.
+    /// The restored tables match those of a running standby at the same LSN.
     Replay,
 }
 
 impl Level {
-    /// As it is typed.
+    /// The name used on the command line.
     pub fn as_str(self) -> &'static str {
         match self {
             Level::Files => "files",
@@ -36,20 +37,20 @@ impl Level {
     }
 }
 
-/// How a verification ended.
+/// The overall result of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Verdict {
-    /// Every level that was asked for passed.
+    /// Every requested level passed.
     Successful,
-    /// Something is wrong, or could not be looked at.
+    /// A check failed or could not be run.
     Failed,
-    /// It was not done within the time given.
+    /// The time limit expired.
     TimedOut,
 }
 
 impl Verdict {
-    /// As it is printed.
+    /// The name used in output.
     pub fn as_str(self) -> &'static str {
         match self {
             Verdict::Successful => "SUCCESSFUL",
@@ -59,37 +60,38 @@ impl Verdict {
     }
 }
 
-/// How one level ended.
+/// The result of one level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// Nothing is wrong.
+    /// No problem was found.
     Passed,
-    /// Something is.
+    /// At least one problem was found.
     Failed,
-    /// It was not tried: a level before it failed, or the time was up. Never a pass.
+    /// The level did not run, because an earlier one failed or time ran out. Never counts as a
+    /// pass.
     NotTried,
 }
 
-/// One level.
+/// The findings of one level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Findings {
-    /// Which.
+    /// The level.
     pub level: Level,
-    /// How it ended.
+    /// The result.
     pub outcome: Outcome,
-    /// How long it took. Unit: milliseconds.
+    /// The duration in milliseconds.
     pub took_ms: u64,
-    /// What was looked at.
+    /// The checks that were run.
     pub checked: Vec<String>,
-    /// What could not be looked at, and why.
+    /// The checks that were skipped, with the reasons.
     pub skipped: Vec<String>,
-    /// Everything that is wrong.
+    /// The problems found.
     pub problems: Vec<String>,
 }
 
 impl Findings {
-    /// Nothing found yet.
+    /// The findings of a level that has not run yet.
     pub fn new(level: Level) -> Findings {
         Findings {
             level,
@@ -101,7 +103,7 @@ impl Findings {
         }
     }
 
-    /// Done, after so long.
+    /// Sets the outcome and the duration.
     pub fn end(mut self, took: std::time::Duration) -> Findings {
         self.outcome = match self.problems.is_empty() {
             true => Outcome::Passed,
@@ -117,79 +119,82 @@ pub fn millis(took: std::time::Duration) -> u64 {
     u64::try_from(took.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What was measured along the way; each is there once it is known.
+/// The measurements of a verification. Each is set once it is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measured {
-    /// What was read of the backup and the archive, before compression. Unit: bytes.
+    /// The uncompressed bytes read from the backup and the archive.
     pub bytes: u64,
-    /// How large a segment is. Unit: bytes.
+    /// The WAL segment size, in bytes.
     pub segment_bytes: Option<u64>,
-    /// The timeline that recovery goes along.
+    /// The timeline that recovery follows.
     pub timeline: Option<TimelineId>,
-    /// The first position that can be restored.
+    /// The first recoverable LSN.
     pub first: Option<Lsn>,
-    /// The last one: the end of the newest segment that can be reached.
+    /// The last recoverable LSN: the end of the newest reachable segment.
     pub last: Option<Lsn>,
-    /// From the beginning of the restore to the first answer at the target. Unit: milliseconds.
+    /// The time from the start of the restore until the server accepts connections at the target,
+    /// in milliseconds.
     pub rto_ms: Option<u64>,
-    /// The newest commit in the copy. Unix time in milliseconds.
+    /// The newest commit in the restored copy, in Unix milliseconds.
     pub newest_commit_unix_ms: Option<i64>,
-    /// How old it was when the verification began; only measured when everything archived was replayed.
+    /// The age of that commit when the verification started, in milliseconds. Measured only when
+    /// the whole archive is replayed.
     pub rpo_ms: Option<u64>,
 }
 
-/// The whole of it.
+/// The report of one verification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The version of this document.
+    /// The format version.
     pub format: u32,
-    /// Name of the verification.
+    /// The verification ID.
     pub id: String,
-    /// System identifier of the database; 0 when not even that could be told.
+    /// System identifier of the database, or 0 if it is unknown.
     pub database: u64,
-    /// Which backup; none when none could be chosen.
+    /// The backup ID. `None` if no backup could be chosen.
     pub backup: Option<String>,
-    /// How far it was to go.
+    /// The requested level.
     pub level: Level,
-    /// Up to where, in words.
+    /// A description of the recovery target.
     pub target: String,
-    /// How it ended.
+    /// The overall result.
     pub verdict: Verdict,
-    /// Who asked for it.
+    /// The user who requested the verification.
     pub by: String,
-    /// Where it ran.
+    /// The host on which it ran.
     pub host: String,
-    /// The version of this program.
+    /// The version of `clusterd-backup`.
     pub version: String,
-    /// The version of the PostgreSQL that was started.
+    /// The version of the PostgreSQL server that was started.
     pub postgres: Option<String>,
-    /// Unix time in milliseconds.
+    /// The start time, in Unix milliseconds.
     pub began_unix_ms: i64,
-    /// Unix time in milliseconds.
+    /// The end time, in Unix milliseconds.
     pub ended_unix_ms: i64,
-    /// What was measured.
+    /// The measurements.
     pub measured: Measured,
-    /// What is wrong with none of the levels: the backup could not be chosen, the run was interrupted.
+    /// Problems outside any level, such as no usable backup or an interruption.
     pub problems: Vec<String>,
     /// The levels, in order.
     pub levels: Vec<Findings>,
 }
 
 impl Report {
-    /// SUCCESSFUL takes that every level asked for has passed; time that is up is told as such.
-    pub fn conclude(&mut self, is_out_of_time: bool) {
+    /// Sets the verdict. Success requires that every requested level passed, and a timeout takes
+    /// precedence.
+    pub fn conclude(&mut self, timed_out: bool) {
         let passed = |level: &Findings| level.outcome == Outcome::Passed;
-        let is_whole = self.levels.iter().any(|it| it.level == self.level)
+        let all_passed = self.levels.iter().any(|findings| findings.level == self.level)
             && self.levels.iter().all(passed)
             && self.problems.is_empty();
-        self.verdict = match (is_out_of_time, is_whole) {
+        self.verdict = match (timed_out, all_passed) {
             (true, _) => Verdict::TimedOut,
             (false, true) => Verdict::Successful,
             (false, false) => Verdict::Failed,
         };
     }
 
-    /// One line of a list.
+    /// Formats the report as one line of a list.
     pub fn line(&self) -> String {
         format!(
             "{}  {:<10}  {:<7}  backup {}  until {}  by {} on {}  {}{}",
@@ -207,7 +212,7 @@ impl Report {
         )
     }
 
-    /// For people.
+    /// Formats the full report for display.
     pub fn text(&self) -> String {
         let mut text = format!(
             "{}: backup {} of database {}, level {}, until {}\n",
@@ -224,7 +229,7 @@ impl Report {
             let outcome = match level.outcome {
                 Outcome::Passed => "passed",
                 Outcome::Failed => "FAILED",
-                Outcome::NotTried => "not tried",
+                Outcome::NotTried => "not run",
             };
             let took = seconds(level.took_ms);
             let _ = writeln!(text, "  {:<8}{outcome}  {took}", level.level.as_str());
@@ -244,11 +249,11 @@ impl Report {
             let _ = writeln!(text, "  recoverable from {first} to {last}");
         }
         if let Some(rto) = measured.rto_ms {
-            let _ = writeln!(text, "  RTO {} (restore to first answer)", seconds(rto));
+            let _ = writeln!(text, "  RTO {} (from the start of the restore until connections are accepted)", seconds(rto));
         }
         if let Some(commit) = measured.newest_commit_unix_ms {
             let age = measured.rpo_ms.map_or_else(String::new, |age| {
-                format!(": RPO {} (its age at the beginning)", seconds(age))
+                format!(": RPO {} (its age when the verification started)", seconds(age))
             });
             let _ = writeln!(text, "  newest commit {}{age}", moment(commit));
         }

@@ -1,4 +1,4 @@
-//! A repository that is whole, and every kind of damage to it.
+//! Verifies an intact repository, and every kind of damage to it.
 
 use std::path::{Path, PathBuf};
 
@@ -12,8 +12,8 @@ const DATABASE: u64 = 7;
 const MIB: u64 = 1 << 20;
 
 /// A repository with a backup on timeline 1 and WAL along timeline 3, in segments of 1 MiB.
-struct Room {
-    place: tempfile::TempDir,
+struct Fixture {
+    temp_dir: tempfile::TempDir,
     repository: Repository,
     backup: Manifest,
 }
@@ -51,17 +51,17 @@ fn postgres_manifest() -> String {
     format!("{body}\"Manifest-Checksum\": \"{hash}\"}}\n")
 }
 
-impl Room {
-    async fn new() -> Room {
-        let place = tempfile::tempdir().expect("a directory");
-        let at = place.path().join("repository");
+impl Fixture {
+    async fn new() -> Fixture {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let at = temp_dir.path().join("repository");
         let repository = Repository::open(&at.display().to_string()).expect("opens");
-        let folder = place.path().join("copied");
+        let folder = temp_dir.path().join("copied");
         std::fs::create_dir(&folder).expect("made");
         let base: &[(&str, &[u8])] = &[("PG_VERSION", b"15\n"), ("base/1/1", b"data")];
         tar_of(&folder.join("base.tar"), base);
         std::fs::write(folder.join("backup_manifest"), postgres_manifest()).expect("written");
-        let facts = Manifest {
+        let template = Manifest {
             format: 0,
             id: "20261121T100000Z-m1-0000".to_owned(),
             database: DATABASE,
@@ -78,47 +78,47 @@ impl Room {
             files: Vec::new(),
         };
         let files = ["base.tar".to_owned(), "backup_manifest".to_owned()];
-        let backup = manifest::store(&repository, facts, &folder, &files).await;
-        let room = Room {
+        let backup = manifest::store(&repository, template, &folder, &files).await;
+        let fixture = Fixture {
             backup: backup.expect("stored"),
             repository,
-            place,
+            temp_dir,
         };
         for (timeline, number) in [(1, 3), (1, 4), (3, 5), (3, 6)] {
             let name = format!("{timeline:08X}00000000{number:08X}");
-            room.push(1, &name, &segment(number)).await;
+            fixture.push(1, &name, &segment(number)).await;
         }
-        room.push(1, "00000003.history", b"1\t0/500080\tno\n").await;
-        room
+        fixture.push(1, "00000003.history", b"1\t0/500080\tno\n").await;
+        fixture
     }
 
     async fn push(&self, epoch: u64, name: &str, content: &[u8]) {
-        let path = self.place.path().join("pushed");
+        let path = self.temp_dir.path().join("pushed");
         std::fs::write(&path, content).expect("written");
         let name = WalName::parse(name).expect("a name");
         let put = wal::push(&self.repository, DATABASE, Epoch(epoch), &name, &path).await;
         put.expect("pushed");
     }
 
-    /// Every problem that any level finds, in one text.
+    /// The problems from all levels, joined into one string.
     async fn problems(&self) -> String {
         let target = Target::Latest;
         let (chosen, mut problems) = choose(&self.repository, None, None, &target)
             .await
             .expect("listed");
         if let Some(backup) = chosen {
-            let seen = files::look(&self.repository, &backup).await;
+            let files_result = files::look(&self.repository, &backup).await;
             let mut measured = Measured::default();
             let found = archive::look(&self.repository, &backup, None, &mut measured).await;
-            problems.extend(seen.findings.problems);
+            problems.extend(files_result.findings.problems);
             problems.extend(found.problems);
         }
         problems.join("\n")
     }
 
-    /// The one file below the repository whose path holds this.
+    /// The only file in the repository whose path contains `part`.
     fn file(&self, part: &str) -> PathBuf {
-        let mut folders = vec![self.place.path().join("repository")];
+        let mut folders = vec![self.temp_dir.path().join("repository")];
         let mut found = Vec::new();
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
@@ -141,140 +141,140 @@ impl Room {
 
 #[tokio::test]
 async fn what_is_whole_has_no_problem() {
-    let room = Room::new().await;
-    assert_eq!(room.problems().await, "");
+    let fixture = Fixture::new().await;
+    assert_eq!(fixture.problems().await, "");
     let mut measured = Measured::default();
-    let found = archive::look(&room.repository, &room.backup, None, &mut measured).await;
+    let found = archive::look(&fixture.repository, &fixture.backup, None, &mut measured).await;
     println!("{found:?}");
-    assert_eq!(measured.first, Some(room.backup.end));
+    assert_eq!(measured.first, Some(fixture.backup.end));
     assert_eq!(measured.last, Some(Lsn(7 * MIB)));
     assert_eq!(measured.segment_bytes, Some(MIB));
     assert_eq!(measured.bytes, 4 * MIB);
-    // The next primary has handed over what was there.
-    room.push(2, "000000030000000000000006", &segment(6)).await;
-    assert_eq!(room.problems().await, "");
+    // The next primary archives an existing segment again.
+    fixture.push(2, "000000030000000000000006", &segment(6)).await;
+    assert_eq!(fixture.problems().await, "");
 }
 
 fn pack(content: &[u8]) -> Vec<u8> {
     streams::pack(content, None).expect("compresses")
 }
 
-fn other_tar(room: &Room) -> Vec<u8> {
-    let path = room.place.path().join("other.tar");
+fn other_tar(fixture: &Fixture) -> Vec<u8> {
+    let path = fixture.temp_dir.path().join("other.tar");
     tar_of(&path, &[("PG_VERSION", b"15\n"), ("base/1/1", b"dat!")]);
     pack(&std::fs::read(path).expect("read"))
 }
 
-/// Each kind of object, each kind of damage, and the words that must be in the report.
+/// Damages each kind of object in each way, and checks the text of the report.
 #[tokio::test]
 async fn damage_of_every_kind_is_named() {
-    type Damage<'a> = (&'a str, Box<dyn Fn(&Room)>, &'a [&'a str]);
+    type Damage<'a> = (&'a str, Box<dyn Fn(&Fixture)>, &'a [&'a str]);
     let damages: Vec<Damage> = vec![
         (
             "a manifest that is cut off",
-            Box::new(|room| room.overwrite("manifest.json", b"{ \"format\": 1")),
-            &["manifest.json", "cannot be read"],
+            Box::new(|fixture| fixture.overwrite("manifest.json", b"{ \"format\": 1")),
+            &["manifest.json", "could not parse"],
         ),
         (
             "a manifest with another start",
-            Box::new(|room| {
-                let path = room.file("manifest.json");
+            Box::new(|fixture| {
+                let path = fixture.file("manifest.json");
                 let text = std::fs::read_to_string(&path).expect("read");
                 let start = format!("\"start\": {}", 3 * MIB + 0x28);
                 assert!(text.contains(&start));
                 std::fs::write(path, text.replace(&start, "\"start\": 4194304")).expect("written");
             }),
-            &["the manifest says", "backup_manifest"],
+            &["the manifest has", "backup_manifest"],
         ),
         (
             "no base.tar",
-            Box::new(|room| std::fs::remove_file(room.file("base.tar")).expect("removed")),
+            Box::new(|fixture| std::fs::remove_file(fixture.file("base.tar")).expect("removed")),
             &["base.tar"],
         ),
         (
             "half a base.tar",
-            Box::new(|room| {
-                let whole = std::fs::read(room.file("base.tar")).expect("read");
-                room.overwrite("base.tar", &whole[..whole.len() / 2]);
+            Box::new(|fixture| {
+                let whole = std::fs::read(fixture.file("base.tar")).expect("read");
+                fixture.overwrite("base.tar", &whole[..whole.len() / 2]);
             }),
             &["base.tar"],
         ),
         (
             "another base.tar",
-            Box::new(|room| room.overwrite("base.tar", &other_tar(room))),
+            Box::new(|fixture| fixture.overwrite("base.tar", &other_tar(fixture))),
             &["base.tar", "is damaged"],
         ),
         (
             "another backup_manifest",
-            Box::new(|room| {
+            Box::new(|fixture| {
                 let text = postgres_manifest().replace("\"Size\": 4", "\"Size\": 5");
-                room.overwrite("backup_manifest", &pack(text.as_bytes()));
+                fixture.overwrite("backup_manifest", &pack(text.as_bytes()));
             }),
             &["backup_manifest", "is damaged"],
         ),
         (
             "a segment in the middle is gone",
-            Box::new(|room| {
-                let file = room.file("000000030000000000000005/");
+            Box::new(|fixture| {
+                let file = fixture.file("000000030000000000000005/");
                 std::fs::remove_dir_all(file.parent().expect("a folder")).expect("removed");
             }),
-            &["a hole", "000000030000000000000005"],
+            &["gap in the WAL archive", "000000030000000000000005"],
         ),
         (
             "an altered segment",
-            Box::new(|room| {
+            Box::new(|fixture| {
                 let mut content = segment(4);
                 content[5000] = 1;
-                room.overwrite("000000010000000000000004/", &pack(&content));
+                fixture.overwrite("000000010000000000000004/", &pack(&content));
             }),
             &["000000010000000000000004", "is damaged"],
         ),
         (
             "a segment that is no zstd file",
-            Box::new(|room| room.overwrite("000000010000000000000004/", b"x")),
+            Box::new(|fixture| fixture.overwrite("000000010000000000000004/", b"x")),
             &["000000010000000000000004", "could not read"],
         ),
         (
             "the history is gone",
-            Box::new(|room| std::fs::remove_file(room.file("3.history/")).expect("removed")),
+            Box::new(|fixture| std::fs::remove_file(fixture.file("3.history/")).expect("removed")),
             &["timeline 3", "00000003.history"],
         ),
         (
             "an altered history",
-            Box::new(|room| room.overwrite("3.history/", &pack(b"1\t0/5000\tno\n"))),
+            Box::new(|fixture| fixture.overwrite("3.history/", &pack(b"1\t0/5000\tno\n"))),
             &["00000003.history", "is damaged"],
         ),
     ];
-    for (what, damage, words) in damages {
-        let room = Room::new().await;
-        damage(&room);
-        let found = room.problems().await;
-        println!("{what}:\n{found}\n");
-        for word in words {
-            assert!(found.contains(word), "{what}: no `{word}` in `{found}`");
+    for (case, damage, fragments) in damages {
+        let fixture = Fixture::new().await;
+        damage(&fixture);
+        let found = fixture.problems().await;
+        println!("{case}:\n{found}\n");
+        for fragment in fragments {
+            assert!(found.contains(fragment), "{case}: no `{fragment}` in `{found}`");
         }
     }
 }
 
 #[tokio::test]
 async fn two_contents_and_wal_of_elsewhere_are_named() {
-    let room = Room::new().await;
+    let fixture = Fixture::new().await;
     let mut other = segment(6);
     other[9999] = 1;
-    room.push(2, "000000030000000000000006", &other).await;
-    // What was stored is what is there, and is wrong all the same.
-    room.push(1, "000000030000000000000007", &segment(8)).await;
+    fixture.push(2, "000000030000000000000006", &other).await;
+    // These objects match their hashes, but are not the expected segments.
+    fixture.push(1, "000000030000000000000007", &segment(8)).await;
     let mut foreign = segment(8);
     foreign[24] = 9;
-    room.push(1, "000000030000000000000008", &foreign).await;
-    let found = room.problems().await;
+    fixture.push(1, "000000030000000000000008", &foreign).await;
+    let found = fixture.problems().await;
     println!("{found}");
-    for word in [
+    for fragment in [
         "000000030000000000000006 has 2 different contents",
-        "holds WAL of another place",
+        "contains WAL of another position",
         "WAL of another database",
     ] {
-        assert!(found.contains(word), "no `{word}` in `{found}`");
+        assert!(found.contains(fragment), "no `{fragment}` in `{found}`");
     }
 }
 
@@ -300,17 +300,17 @@ fn a_backup_manifest_that_was_changed_before_it_was_stored_is_seen() {
     let read = |text: &str| postgres_manifest::read(text.as_bytes(), &backup).problems;
     assert!(read(&good).is_empty());
     assert!(read(&good.replace("\"Size\": 4", "\"Size\": 5"))[0].contains("own checksum"));
-    assert!(read("{}")[0].contains("cannot be read"));
+    assert!(read("{}")[0].contains("could not parse"));
 }
 
 #[tokio::test]
 async fn a_result_is_kept_once_and_listed() {
-    let room = Room::new().await;
+    let fixture = Fixture::new().await;
     let mut report = Report {
         format: report::FORMAT,
         id: "x".to_owned(),
         database: DATABASE,
-        backup: Some(room.backup.id.clone()),
+        backup: Some(fixture.backup.id.clone()),
         level: Level::Files,
         target: "latest".to_owned(),
         verdict: Verdict::Successful,
@@ -324,12 +324,12 @@ async fn a_result_is_kept_once_and_listed() {
         problems: Vec::new(),
         levels: Vec::new(),
     };
-    let name = kept::keep(&room.repository, &report).await.expect("kept");
+    let name = kept::keep(&fixture.repository, &report).await.expect("kept");
     assert_eq!(name, "7/verification/19700101T000005Z-x.json");
-    assert!(kept::keep(&room.repository, &report).await.is_err());
+    assert!(kept::keep(&fixture.repository, &report).await.is_err());
     report.began_unix_ms = 4000;
-    kept::keep(&room.repository, &report).await.expect("kept");
-    let listed = kept::list(&room.repository).await.expect("listed");
+    kept::keep(&fixture.repository, &report).await.expect("kept");
+    let listed = kept::list(&fixture.repository).await.expect("listed");
     assert_eq!(listed.len(), 2);
     assert_eq!(listed[0].began_unix_ms, 4000);
 }

@@ -1,0 +1,40 @@
+//! `clusterd-backup list`: prints the backups in a repository.
+
+use cluster_backup::archive::chain;
+use cluster_backup::manifest;
+use cluster_backup::restore::moment;
+
+use crate::{Place, Unlock};
+
+pub async fn run(args: &Place, json: bool) -> anyhow::Result<()> {
+    let listed = manifest::read_all(&args.open(&Unlock { identity: None }).await?).await?;
+    let backups = listed.backups;
+    if json {
+        println!("{}", serde_json::to_string_pretty(&backups)?);
+        return Ok(());
+    }
+    for backup in &backups {
+        let bytes = backup.bytes();
+        println!(
+            "{}  database {}  PostgreSQL {}  of {} at epoch {}  complete {} ({})  {bytes} bytes  {}",
+            backup.id,
+            backup.database,
+            backup.major,
+            backup.member,
+            backup.epoch,
+            moment(backup.ended_unix_ms),
+            backup.end,
+            backup.kind(),
+        );
+    }
+    if backups.is_empty() {
+        println!("No backups in {}.", args.repository);
+    }
+    match listed.damaged.as_slice() {
+        [] => Ok(()),
+        damaged => {
+            let damaged: Vec<String> = damaged.iter().map(|error| chain(error)).collect();
+            anyhow::bail!("{}", damaged.join("; "))
+        }
+    }
+}

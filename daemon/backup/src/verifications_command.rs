@@ -1,0 +1,22 @@
+//! `clusterd-backup verifications`: lists the stored verification results.
+
+use anyhow::Result;
+use cluster_backup::verify;
+
+use crate::{Place, Unlock};
+
+/// Prints the stored results.
+pub async fn run(args: &Place, json: bool) -> Result<()> {
+    let reports = verify::kept::list(&args.open(&Unlock { identity: None }).await?).await?;
+    if json {
+        println!("{}", serde_json::to_string_pretty(&reports)?);
+        return Ok(());
+    }
+    for report in &reports {
+        println!("{}", report.line());
+    }
+    if reports.is_empty() {
+        println!("No verification results in {}.", args.repository);
+    }
+    Ok(())
+}
