@@ -1,9 +1,9 @@
-//! Every rule of Matriarch, without I/O.
+//! Matriarch's cluster logic, without I/O.
 //!
-//! Three folders, read in this order: [`model`] is what is true and what was seen, [`change`] is
-//! how the truth moves, [`decide`] is what to do next. Nothing here reads a clock, a file, a socket,
-//! randomness or the environment: the same input gives the same output, byte for byte. The crate's
-//! dependency list is the proof.
+//! The crate has three layers: [`model`] defines the replicated state and the observations,
+//! [`change`] applies commands to that state, and [`decide`] chooses the next action. Nothing here
+//! reads a clock, a file, a socket, a random source or the environment, so the same input always
+//! gives the same output, byte for byte. The crate has no dependency that performs I/O.
 
 pub mod change;
 pub mod decide;

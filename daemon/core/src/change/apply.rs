@@ -1,5 +1,6 @@
-//! `apply`: the only way the truth changes. Pure: no clock, no randomness; it returns
-//! [`Rejected`] before it touches anything.
+//! Applies commands, the only way in which the cluster state changes.
+//!
+//! [`apply`] uses no clock and no randomness, and a rejected command changes nothing.
 
 use crate::model::ledger::LedgerEntry;
 use crate::model::request::Step;
@@ -15,19 +16,20 @@ use super::{
     settings, snapshot, standby_cluster,
 };
 
-/// What an applied command did.
+/// The effect of an applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// The truth changed.
+    /// The cluster state changed.
     Changed,
-    /// It was so already; repeating is safe.
+    /// The command had no effect, so repeating it is safe.
     Unchanged,
 }
 
 /// Applies one committed command at log index `index`.
 ///
 /// # Errors
-/// [`Rejected`], with nothing changed.
+///
+/// The command is [`Rejected`], and the state is unchanged.
 pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Applied, Rejected> {
     let at = At {
         index,
@@ -41,7 +43,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
         } => {
             if state.identity.is_some() {
                 return Err(Rejected::WrongMoment(
-                    "the group has formed already".to_owned(),
+                    "the cluster is already formed".to_owned(),
                 ));
             }
             state.identity = Some(identity.clone());
@@ -70,7 +72,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
             timeline,
         } => initialized(state, at, member, *system_identifier, *timeline),
         Command::Grant(grant) => apply_grant(state, at, grant),
-        Command::FastForward(wanted) => rules::fast_forward(state, at, wanted),
+        Command::FastForward(payload) => rules::fast_forward(state, at, payload),
         Command::Revoke { epoch, reason } => revoke(state, at, *epoch, reason),
         Command::Release { epoch, member, why } => release(state, at, *epoch, member, why),
         Command::Promoted {
@@ -86,7 +88,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
             by,
         } => rules::activate(state, at, *epoch, *rule, *position, by),
         Command::Withdraw { epoch, rule } => rules::withdraw(state, at, *epoch, *rule),
-        Command::SetDurability(wanted) => rules::set_durability(state, at, wanted),
+        Command::SetDurability(payload) => rules::set_durability(state, at, payload),
         Command::ChangeSettings {
             change,
             expected,
@@ -97,11 +99,11 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
         Command::Ask { id, kind, by } => ask(state, at, id, kind, by),
         Command::Step { id, step } => advance(state, id, step),
         Command::End { id, outcome } => end(state, at, id, outcome),
-        Command::Schedule(wanted) => schedule::schedule(state, at, wanted),
+        Command::Schedule(payload) => schedule::schedule(state, at, payload),
         Command::Unschedule { slot, by } => schedule::unschedule(state, at, slot, by),
         Command::BeginScheduled { id } => schedule::begin(state, at, id),
         Command::DropScheduled { id, why } => schedule::drop(state, at, id, why),
-        Command::BeginMaintenance(wish) => maintenance::begin(state, at, wish),
+        Command::BeginMaintenance(spec) => maintenance::begin(state, at, spec),
         Command::EndMaintenance { member, by } => maintenance::end(state, at, member, by),
         Command::Pause { by } => {
             if state.pause.is_some() {
@@ -134,7 +136,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
             members::replace(state, at, member, peer, by)
         }
         Command::Replaced { member } => members::replaced(state, at, member),
-        Command::BeginSnapshot { id, wish } => snapshot::begin(state, at, id, wish),
+        Command::BeginSnapshot { id, wish: spec } => snapshot::begin(state, at, id, spec),
         Command::DescribeSnapshot { id, member, part } => {
             snapshot::describe(state, id, member, part)
         }
@@ -155,8 +157,8 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
             outcome,
         } => backup::end(state, at, *run, member, outcome),
         Command::TellBackups { stored, gone } => Ok(catalogue::tell(state, stored, gone)),
-        Command::TellBypass(told) => bypass::tell(state, at, told),
-        Command::TellMissing(told, at_risk) => missing::tell(state, at, told, at_risk),
+        Command::TellBypass(report) => bypass::tell(state, at, report),
+        Command::TellMissing(report, at_risk) => missing::tell(state, at, report, at_risk),
         Command::LeadStandbys { member, why } => standby_cluster::lead(state, at, member, why),
         Command::BeginOn { timeline } => standby_cluster::begin_on(state, at, *timeline),
         Command::Restored {
@@ -164,7 +166,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
             origin,
             settings,
         } => snapshot::restored(state, at, member, origin, settings),
-        Command::BeginRestore { id, wish } => restore::begin(state, at, id, wish),
+        Command::BeginRestore { id, wish: spec } => restore::begin(state, at, id, spec),
         Command::RestoreCopied { id, member, copy } => restore::copied(state, at, id, member, copy),
         Command::FailRestore { id, why } => restore::fail(state, at, id, why),
         Command::TurnGeneration { restore } => restore::turn(state, at, restore),
@@ -178,7 +180,7 @@ pub fn apply(state: &mut ClusterState, index: u64, stamp: &Stamp) -> Result<Appl
     }
 }
 
-/// Where and when an entry stands; the time is for display.
+/// The log index and timestamp of the entry being applied. The timestamp is for display only.
 #[derive(Clone, Copy)]
 pub(super) struct At {
     pub(super) index: u64,
@@ -212,23 +214,23 @@ fn founder(founder: &Founder) -> (MemberName, Member) {
 pub(super) fn note(
     state: &mut ClusterState,
     at: At,
-    what: &str,
+    kind: &str,
     member: Option<&MemberName>,
     reason: String,
 ) {
-    let reign = state.reign.as_ref();
+    let epoch_state = state.reign.as_ref();
     state.history.push(HistoryEntry {
         index: at.index,
         at_unix_ms: at.unix_ms,
-        epoch: reign.map_or(Epoch::NONE, |reign| reign.epoch),
-        what: what.to_owned(),
+        epoch: epoch_state.map_or(Epoch::NONE, |epoch_state| epoch_state.epoch),
+        what: kind.to_owned(),
         member: member.cloned(),
-        timeline: reign.map(|reign| reign.timeline),
-        lsn: reign.map(|reign| reign.fork.unwrap_or(reign.start)),
+        timeline: epoch_state.map(|epoch_state| epoch_state.timeline),
+        lsn: epoch_state.map(|epoch_state| epoch_state.fork.unwrap_or(epoch_state.start)),
         reason,
     });
-    let over = state.history.len().saturating_sub(HISTORY_KEPT);
-    state.history.drain(..over);
+    let excess = state.history.len().saturating_sub(HISTORY_KEPT);
+    state.history.drain(..excess);
 }
 
 pub(super) fn member_mut<'a>(
@@ -259,7 +261,7 @@ fn describe(
 fn initialize(state: &mut ClusterState, at: At, name: &MemberName) -> Result<Applied, Rejected> {
     if state.system_identifier.is_some() {
         return Err(Rejected::WrongMoment(
-            "the cluster has data already".to_owned(),
+            "the cluster is already initialized".to_owned(),
         ));
     }
     if member_mut(state, name)?.kind == MemberKind::Witness {
@@ -290,13 +292,13 @@ fn initialized(
             Ok(Applied::Unchanged)
         } else {
             Err(Rejected::WrongMoment(
-                "the cluster has other data already".to_owned(),
+                "the cluster is already initialized with another system identifier".to_owned(),
             ))
         };
     }
     if state.initializer.as_ref() != Some(name) {
         return Err(Rejected::WrongMoment(format!(
-            "{name} was not told to initialize"
+            "{name} was not chosen to initialize the cluster"
         )));
     }
     state.system_identifier = Some(system_identifier);
@@ -320,27 +322,28 @@ fn phase_word(phase: Phase) -> String {
     .to_owned()
 }
 
-/// Compare-and-set on epoch, phase, incarnation and live rules [model-durability H6].
+/// Starts a new epoch, provided that the epoch, phase, incarnation and live sync quorums are
+/// unchanged since the leader decided (compare-and-set).
 fn apply_grant(state: &mut ClusterState, at: At, grant: &Grant) -> Result<Applied, Rejected> {
-    let due = state.epoch().next();
-    if grant.epoch != due {
+    let expected = state.epoch().next();
+    if grant.epoch != expected {
         return Err(Rejected::WrongEpoch {
             given: grant.epoch,
-            due,
+            due: expected,
         });
     }
-    if let Some(reign) = &state.reign
-        && reign.phase == Phase::Granted
+    if let Some(epoch_state) = &state.reign
+        && epoch_state.phase == Phase::Granted
     {
         return Err(Rejected::WrongPhase {
-            epoch: reign.epoch,
-            phase: phase_word(reign.phase),
+            epoch: epoch_state.epoch,
+            phase: phase_word(epoch_state.phase),
             needed: "revoked or released",
         });
     }
     if state.system_identifier.is_none() {
         return Err(Rejected::WrongMoment(
-            "the cluster has no data yet".to_owned(),
+            "the cluster is not initialized yet".to_owned(),
         ));
     }
     let member = member_mut(state, &grant.member)?;
@@ -404,22 +407,22 @@ fn apply_grant(state: &mut ClusterState, at: At, grant: &Grant) -> Result<Applie
     Ok(Applied::Changed)
 }
 
-/// The newest reign, if it is `epoch`.
+/// The latest epoch's state, provided that it is `epoch`.
 pub(super) fn reign_mut(state: &mut ClusterState, epoch: Epoch) -> Result<&mut Reign, Rejected> {
-    let due = state.epoch();
+    let current = state.epoch();
     match &mut state.reign {
-        Some(reign) if reign.epoch == epoch => Ok(reign),
-        Some(_) | None => Err(Rejected::WrongEpoch { given: epoch, due }),
+        Some(epoch_state) if epoch_state.epoch == epoch => Ok(epoch_state),
+        Some(_) | None => Err(Rejected::WrongEpoch { given: epoch, due: current }),
     }
 }
 
-pub(super) fn needs_granted(reign: &Reign) -> Result<(), Rejected> {
-    if reign.phase == Phase::Granted {
+pub(super) fn needs_granted(epoch_state: &Reign) -> Result<(), Rejected> {
+    if epoch_state.phase == Phase::Granted {
         return Ok(());
     }
     Err(Rejected::WrongPhase {
-        epoch: reign.epoch,
-        phase: phase_word(reign.phase),
+        epoch: epoch_state.epoch,
+        phase: phase_word(epoch_state.phase),
         needed: "granted",
     })
 }
@@ -430,13 +433,13 @@ fn revoke(
     epoch: Epoch,
     reason: &str,
 ) -> Result<Applied, Rejected> {
-    let reign = reign_mut(state, epoch)?;
-    if reign.phase != Phase::Granted {
+    let epoch_state = reign_mut(state, epoch)?;
+    if epoch_state.phase != Phase::Granted {
         return Ok(Applied::Unchanged);
     }
-    reign.phase = Phase::Revoked;
-    reign.ended_because = Some(reason.to_owned());
-    let holder = reign.holder.clone();
+    epoch_state.phase = Phase::Revoked;
+    epoch_state.ended_because = Some(reason.to_owned());
+    let holder = epoch_state.holder.clone();
     note(state, at, "revoked", Some(&holder), reason.to_owned());
     Ok(Applied::Changed)
 }
@@ -446,24 +449,25 @@ fn release(
     at: At,
     epoch: Epoch,
     member: &MemberName,
-    why: &str,
+    reason: &str,
 ) -> Result<Applied, Rejected> {
-    // A Release that comes late, for an epoch long gone, is harmless and must be answerable.
+    // A late `Release` for an earlier epoch is harmless and must succeed, so the sender stops
+    // retrying.
     if epoch < state.epoch() {
         return Ok(Applied::Unchanged);
     }
-    let reign = reign_mut(state, epoch)?;
-    if reign.holder != *member {
+    let epoch_state = reign_mut(state, epoch)?;
+    if epoch_state.holder != *member {
         return Err(Rejected::Refused(format!(
             "{member} does not hold epoch {epoch}"
         )));
     }
-    if reign.phase == Phase::Released {
+    if epoch_state.phase == Phase::Released {
         return Ok(Applied::Unchanged);
     }
-    reign.phase = Phase::Released;
-    reign.ended_because.get_or_insert_with(|| why.to_owned());
-    note(state, at, "released", Some(member), why.to_owned());
+    epoch_state.phase = Phase::Released;
+    epoch_state.ended_because.get_or_insert_with(|| reason.to_owned());
+    note(state, at, "released", Some(member), reason.to_owned());
     Ok(Applied::Changed)
 }
 
@@ -474,28 +478,28 @@ fn promoted(
     member: &MemberName,
     fork: Lsn,
 ) -> Result<Applied, Rejected> {
-    let reign = reign_mut(state, epoch)?;
-    if reign.holder != *member {
+    let epoch_state = reign_mut(state, epoch)?;
+    if epoch_state.holder != *member {
         return Err(Rejected::Refused(format!(
             "{member} does not hold epoch {epoch}"
         )));
     }
-    if let Some(known) = reign.fork {
-        return if known == fork {
+    if let Some(recorded) = epoch_state.fork {
+        return if recorded == fork {
             Ok(Applied::Unchanged)
         } else {
             Err(Rejected::Refused(format!(
-                "epoch {epoch} forked at {known}, not at {fork}"
+                "epoch {epoch} forked at {recorded}, not at {fork}"
             )))
         };
     }
-    if fork < reign.start {
+    if fork < epoch_state.start {
         return Err(Rejected::Refused(format!(
-            "a fork at {fork} lies before the start {}",
-            reign.start
+            "fork LSN {fork} precedes the epoch's start LSN {}",
+            epoch_state.start
         )));
     }
-    reign.fork = Some(fork);
+    epoch_state.fork = Some(fork);
     if let Some(entry) = state
         .ledger
         .entries
@@ -515,13 +519,13 @@ fn ask(
     kind: &RequestKind,
     by: &str,
 ) -> Result<Applied, Rejected> {
-    if let Some(known) = state.requests.get(id) {
-        return if known.kind == *kind {
+    if let Some(existing) = state.requests.get(id) {
+        return if existing.kind == *kind {
             Ok(Applied::Unchanged)
         } else {
             Err(Rejected::Refused(format!(
-                "request {id} was another one ({})",
-                known.kind.verb()
+                "request id {id} is already used by a different request ({})",
+                existing.kind.verb()
             )))
         };
     }
@@ -538,25 +542,25 @@ fn ask(
     Ok(Applied::Changed)
 }
 
-/// Whoever insists on a new copy wants none of those that were asked for before.
+/// Fails the member's open reinit requests, which a forced reinit supersedes.
 fn give_up_copies(state: &mut ClusterState, at: At, member: &MemberName, by: &str) {
-    let is_copy =
-        |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member: of, .. } if of == member);
-    let why = format!("given up for another one by {by}");
+    let is_reinit =
+        |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member: target, .. } if target == member);
+    let reason = format!("given up for another one by {by}");
     let mut ended = 0;
     for request in state.requests.values_mut() {
-        if request.is_open() && is_copy(&request.kind) {
-            request.step = Step::Ended(RequestOutcome::Failed { why: why.clone() });
+        if request.is_open() && is_reinit(&request.kind) {
+            request.step = Step::Ended(RequestOutcome::Failed { why: reason.clone() });
             ended += 1;
         }
     }
     if ended > 0 {
-        let text = format!("reinit of {member} {why}");
+        let text = format!("reinit of {member} {reason}");
         note(state, at, "request-ended", None, text);
     }
 }
 
-/// A request that was checked.
+/// Records a request that has already been validated.
 pub(super) fn record(
     state: &mut ClusterState,
     at: At,
@@ -585,7 +589,7 @@ pub(super) fn record(
     );
 }
 
-/// A member that has a PostgreSQL.
+/// Checks that `name` is a member that runs PostgreSQL.
 pub(super) fn with_a_server(state: &ClusterState, name: &MemberName) -> Result<(), Rejected> {
     match state.members.get(name).map(|member| member.kind) {
         None => Err(Rejected::UnknownMember(name.clone())),
@@ -597,25 +601,25 @@ pub(super) fn with_a_server(state: &ClusterState, name: &MemberName) -> Result<(
 }
 
 pub(super) fn check_request(state: &ClusterState, kind: &RequestKind) -> Result<(), Rejected> {
-    let named = kind.names();
-    if let Some(name) = named {
+    let target = kind.names();
+    if let Some(name) = target {
         with_a_server(state, name)?;
     }
-    let holder = state.granted().map(|reign| &reign.holder);
+    let holder = state.granted().map(|epoch_state| &epoch_state.holder);
     if kind.moves_primary() {
         standby_cluster::check_own_primary(state)?;
         restore::check_move(state)?;
         if let Some(open) = state.moving_request() {
             return Err(Rejected::Refused(format!(
-                "a {} is under way (request {}); wait for it or cancel it",
+                "a {} is in progress (request {}); wait for it or cancel it",
                 open.kind.verb(),
                 open.id
             )));
         }
-        if named.is_some() && named == holder {
+        if target.is_some() && target == holder {
             return Err(Rejected::Refused(format!(
-                "{} is the primary already",
-                named.map(MemberName::as_str).unwrap_or_default()
+                "{} is already the primary",
+                target.map(MemberName::as_str).unwrap_or_default()
             )));
         }
     }
@@ -625,14 +629,14 @@ pub(super) fn check_request(state: &ClusterState, kind: &RequestKind) -> Result<
         ..
     } = kind
     {
-        let why = "a copy is made from a backup or from the primary, not from both";
-        return Err(Rejected::Refused(why.to_owned()));
+        let reason = "cannot reinitialize from both a backup and the primary";
+        return Err(Rejected::Refused(reason.to_owned()));
     }
     if *kind == RequestKind::RestartPending {
         let open = state.open_requests();
-        if let Some(other) = open.iter().find(|it| it.kind == *kind) {
+        if let Some(other) = open.iter().find(|request| request.kind == *kind) {
             return Err(Rejected::Refused(format!(
-                "a restart of all that wait for one is under way (request {})",
+                "a rolling restart is already in progress (request {})",
                 other.id
             )));
         }
@@ -642,9 +646,9 @@ pub(super) fn check_request(state: &ClusterState, kind: &RequestKind) -> Result<
             "there is no primary to switch over from (see `clusterctl status`)".to_owned(),
         ));
     }
-    if matches!(kind, RequestKind::Reinit { .. }) && named == holder {
+    if matches!(kind, RequestKind::Reinit { .. }) && target == holder {
         return Err(Rejected::Refused(
-            "the primary cannot be cloned anew; switch over first".to_owned(),
+            "cannot reinitialize the primary; switch over first".to_owned(),
         ));
     }
     Ok(())
@@ -679,7 +683,7 @@ fn open_request<'a>(
 fn advance(state: &mut ClusterState, id: &RequestId, step: &Step) -> Result<Applied, Rejected> {
     let request = open_request(state, id)?;
     if matches!(step, Step::Ended(_)) {
-        return Err(Rejected::Refused("a request is ended by End".to_owned()));
+        return Err(Rejected::Refused("a request cannot be ended by a Step command; use End".to_owned()));
     }
     let is_new = request.step != *step;
     request.step = step.clone();
@@ -696,7 +700,7 @@ fn end(
     request.step = Step::Ended(outcome.clone());
     let text = match outcome {
         RequestOutcome::Done { text } => format!("{}: {text}", request.kind.verb()),
-        RequestOutcome::Failed { why } => format!("{} failed: {why}", request.kind.verb()),
+        RequestOutcome::Failed { why: reason } => format!("{} failed: {reason}", request.kind.verb()),
     };
     note(state, at, "request-ended", None, text);
     Ok(Applied::Changed)

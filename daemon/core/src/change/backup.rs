@@ -1,5 +1,7 @@
-//! Commands about what is done for backups on a schedule: one of a kind at a time, each moment of a schedule once; a
-//! backup is void when another epoch began meanwhile.
+//! Commands for scheduled backup, verification and prune runs.
+//!
+//! Only one run of each kind is active at a time, and each scheduled time is handled once. A backup
+//! is invalid if a new epoch began while it was taken.
 
 use crate::model::backup_run::{
     ATTEMPTS, BackupOutcome, BackupRun, BackupStage, RUNS_KEPT, RunKind,
@@ -9,11 +11,11 @@ use crate::model::{ClusterState, MemberKind, MemberName, Verification, units};
 use super::apply::{Applied, At, note};
 use super::command::Rejected;
 
-/// One begins. Two leaders that both think it due can propose it: the second is refused.
-pub(super) fn begin(
+/// Starts a run. If two leaders propose the same run, the second proposal is rejected.
+pub(in crate::change) fn begin(
     state: &mut ClusterState,
     at: At,
-    (what, due_unix_ms): (RunKind, u64),
+    (kind, due_unix_ms): (RunKind, u64),
     taker: &MemberName,
     daemon_start: &str,
 ) -> Result<Applied, Rejected> {
@@ -26,22 +28,22 @@ pub(super) fn begin(
             "{taker} is a witness: it has no PostgreSQL"
         )));
     }
-    if what.schedule(&state.settings).is_off() {
+    if kind.schedule(&state.settings).is_off() {
         return Err(Rejected::WrongMoment(format!(
-            "there is no {} any more",
-            what.key()
+            "{} is no longer set",
+            kind.key()
         )));
     }
     if state.followable().is_none() {
         return Err(Rejected::WrongMoment(
-            "there is no primary: whose data a backup would hold is not settled".to_owned(),
+            "cannot start a scheduled run: there is no primary".to_owned(),
         ));
     }
-    let attempt = attempt(state.runs(what).next_back(), what, due_unix_ms)?;
+    let attempt = attempt(state.runs(kind).next_back(), kind, due_unix_ms)?;
     let epoch = state.epoch();
     state.backup_runs.push(BackupRun {
         index: at.index,
-        what,
+        what: kind,
         due_unix_ms,
         attempt,
         began_unix_ms: at.unix_ms,
@@ -50,22 +52,22 @@ pub(super) fn begin(
         epoch,
         stage: BackupStage::Running,
     });
-    forget(state, what);
+    forget(state, kind);
     let text = format!("by schedule, attempt {attempt} of {ATTEMPTS}");
-    note(state, at, what.word(), Some(taker), text);
+    note(state, at, kind.word(), Some(taker), text);
     Ok(Applied::Changed)
 }
 
-/// Which attempt at this moment of the schedule the next one would be.
-fn attempt(newest: Option<&BackupRun>, what: RunKind, due_unix_ms: u64) -> Result<u32, Rejected> {
+/// The attempt number of the next run for this scheduled time.
+fn attempt(newest: Option<&BackupRun>, kind: RunKind, due_unix_ms: u64) -> Result<u32, Rejected> {
     let Some(newest) = newest else {
         return Ok(1);
     };
     if newest.is_open() {
         return Err(Rejected::Refused(format!(
-            "{} is at a {} already: one at a time",
+            "{} is already running a {}; only one can run at a time",
             newest.taker,
-            what.word()
+            kind.word()
         )));
     }
     if newest.due_unix_ms < due_unix_ms {
@@ -75,27 +77,27 @@ fn attempt(newest: Option<&BackupRun>, what: RunKind, due_unix_ms: u64) -> Resul
     match is_same && newest.failed_at().is_some() && newest.attempt < ATTEMPTS {
         true => Ok(newest.attempt + 1),
         false => Err(Rejected::Refused(format!(
-            "this moment of the {} was taken care of",
-            what.key()
+            "this occurrence of {} has already been handled",
+            kind.key()
         ))),
     }
 }
 
-/// The oldest of this kind go, but for the newest that went well.
-fn forget(state: &mut ClusterState, what: RunKind) {
-    while state.runs(what).count() > RUNS_KEPT {
-        let good = state.newest_success(what).map(|run| run.index);
+/// Removes the oldest runs of this kind, except the latest successful one.
+fn forget(state: &mut ClusterState, kind: RunKind) {
+    while state.runs(kind).count() > RUNS_KEPT {
+        let last_success = state.newest_success(kind).map(|run| run.index);
         let mut runs = state.backup_runs.iter();
-        let may = |run: &BackupRun| run.what == what && Some(run.index) != good && !run.is_open();
-        match runs.position(may) {
+        let is_removable = |run: &BackupRun| run.what == kind && Some(run.index) != last_success && !run.is_open();
+        match runs.position(is_removable) {
             Some(oldest) => drop(state.backup_runs.remove(oldest)),
             None => break,
         }
     }
 }
 
-/// It is over. Told twice, it changes nothing.
-pub(super) fn end(
+/// Records the end of a run. Idempotent.
+pub(in crate::change) fn end(
     state: &mut ClusterState,
     at: At,
     run: u64,
@@ -103,40 +105,40 @@ pub(super) fn end(
     outcome: &BackupOutcome,
 ) -> Result<Applied, Rejected> {
     let epoch = state.epoch();
-    let found = state.backup_runs.iter_mut().find(|it| it.index == run);
-    let Some(found) = found else {
-        return Err(Rejected::Refused(format!("nothing began with entry {run}")));
+    let backup_run = state.backup_runs.iter_mut().find(|candidate| candidate.index == run);
+    let Some(backup_run) = backup_run else {
+        return Err(Rejected::Refused(format!("no run began at log index {run}")));
     };
-    if found.taker != *member {
+    if backup_run.taker != *member {
         return Err(Rejected::Refused(format!(
-            "the {} of entry {run} is {}'s, not {member}'s",
-            found.what.word(),
-            found.taker
+            "the {} at log index {run} is run by {}, not {member}",
+            backup_run.what.word(),
+            backup_run.taker
         )));
     }
-    if let Some((_, known)) = found.ended() {
-        return match known == outcome {
+    if let Some((_, recorded)) = backup_run.ended() {
+        return match recorded == outcome {
             true => Ok(Applied::Unchanged),
             false => Err(Rejected::Refused(format!(
-                "the {} of entry {run} is over already",
-                found.what.word()
+                "the {} at log index {run} has already ended",
+                backup_run.what.word()
             ))),
         };
     }
-    if !outcome.is_of(found.what) {
+    if !outcome.is_of(backup_run.what) {
         return Err(Rejected::Refused(format!(
-            "that is not how a {} ends",
-            found.what.word()
+            "invalid outcome for a {} run",
+            backup_run.what.word()
         )));
     }
     let outcome = match outcome {
-        BackupOutcome::Stored { id, .. } if found.epoch != epoch => {
-            // Made across a change of the primary it may be of two histories [hazards K10].
+        BackupOutcome::Stored { id, .. } if backup_run.epoch != epoch => {
+            // A backup taken across a change of primary may mix two histories.
             BackupOutcome::Failed {
                 why: format!(
                     "epoch {epoch} began while it was taken under epoch {}: {id} is in the repository and does \
                      not count",
-                    found.epoch
+                    backup_run.epoch
                 ),
             }
         }
@@ -145,18 +147,18 @@ pub(super) fn end(
         | BackupOutcome::Verified(_)
         | BackupOutcome::Pruned { .. } => outcome.clone(),
     };
-    let (how, text) = match (&outcome, outcome.failure()) {
-        (_, Some(why)) => ("failed", why),
+    let (result, text) = match (&outcome, outcome.failure()) {
+        (_, Some(error)) => ("failed", error),
         (BackupOutcome::Stored { id, bytes }, None) => {
             ("completed", format!("{id}, {bytes} bytes"))
         }
         (BackupOutcome::Pruned { what }, None) => ("completed", what.clone()),
-        (BackupOutcome::Verified(seen), None) => ("completed", verified(seen)),
-        (BackupOutcome::Failed { why }, None) => ("failed", why.clone()),
+        (BackupOutcome::Verified(verification), None) => ("completed", verified(verification)),
+        (BackupOutcome::Failed { why: error }, None) => ("failed", error.clone()),
     };
-    let what = format!("{}-{how}", found.what.word());
-    let taker = found.taker.clone();
-    found.stage = BackupStage::Ended {
+    let what = format!("{}-{result}", backup_run.what.word());
+    let taker = backup_run.taker.clone();
+    backup_run.stage = BackupStage::Ended {
         at_unix_ms: at.unix_ms,
         outcome,
     };
@@ -164,16 +166,16 @@ pub(super) fn end(
     Ok(Applied::Changed)
 }
 
-fn verified(seen: &Verification) -> String {
-    let rto = seen.rto_ms.map_or_else(String::new, |ms| {
+fn verified(verification: &Verification) -> String {
+    let rto = verification.rto_ms.map_or_else(String::new, |ms| {
         let length = std::time::Duration::from_millis(ms);
         format!(", first answer after {}", units::show_duration(length))
     });
     format!(
         "{} {}, level {}, {} bytes{rto}",
-        seen.verdict.word(),
-        seen.backup.as_deref().unwrap_or_default(),
-        seen.level.word(),
-        seen.bytes
+        verification.verdict.word(),
+        verification.backup.as_deref().unwrap_or_default(),
+        verification.level.word(),
+        verification.bytes
     )
 }

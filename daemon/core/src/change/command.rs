@@ -1,4 +1,4 @@
-//! Every change there is to the replicated truth, and why one may be refused.
+//! The commands that change the replicated cluster state, and the reasons for rejecting them.
 
 use std::collections::BTreeMap;
 
@@ -21,28 +21,29 @@ use crate::model::{
     SettingsChange, SnapshotId, TimelineId,
 };
 
-/// A command with the proposer's wall clock, for display in history only: no rule reads it.
+/// A command with its format version and the proposer's wall-clock time. The time is only displayed
+/// in the history and never affects whether the command is accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stamp {
-    /// Version of the command format. A member that meets an unknown one stops.
+    /// The command format version. A member stops if it encounters an unknown version.
     pub version: u16,
-    /// Unix milliseconds at the proposer.
+    /// The proposer's time, in Unix milliseconds.
     pub at_unix_ms: u64,
-    /// The change.
+    /// The command.
     pub command: Command,
 }
 
 /// The command format this build writes.
 pub const COMMAND_VERSION: u16 = 1;
 
-/// One first member, as the group forms.
+/// An initial member of the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Founder {
-    /// Name.
+    /// The member name.
     pub name: MemberName,
-    /// Place in the sorted list.
+    /// The Raft node id: the member's position in the sorted member list.
     pub node: NodeId,
     /// Database or witness.
     pub kind: MemberKind,
@@ -50,358 +51,364 @@ pub struct Founder {
     pub peer: String,
 }
 
-/// Every change there is.
+/// A change to the replicated cluster state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Command {
-    /// The first entry of a new group.
+    /// Forms the cluster. This is the first command of a new Raft group.
     Form {
-        /// Who the cluster is.
+        /// The cluster's identity.
         identity: Identity,
-        /// The first members.
+        /// The initial members.
         members: Vec<Founder>,
-        /// First settings.
+        /// The initial settings.
         settings: Box<Settings>,
     },
-    /// Nothing; makes a leader ready. `by` and `start` tell whose it is.
+    /// Changes nothing. A leader becomes ready once its own no-op, identified by `by` and `start`,
+    /// is applied.
     Noop {
         /// The proposing node.
         by: NodeId,
         /// The proposing process.
         start: String,
     },
-    /// What a member said of itself and Raft did not know yet.
+    /// Updates a member's announced addresses, tags and incarnation.
     Describe {
-        /// Who.
+        /// The member.
         member: MemberName,
-        /// Where it listens.
+        /// Its addresses.
         addresses: Addresses,
         /// Its tags.
         tags: Tags,
-        /// The life of its data directory.
+        /// The incarnation of its data directory.
         incarnation: Option<Incarnation>,
     },
-    /// This member makes (or brings) the first data directory.
+    /// Chooses the member that creates or supplies the initial data directory.
     Initialize {
-        /// Who.
+        /// The chosen member.
         member: MemberName,
     },
-    /// The first data directory exists.
+    /// Records that the initial data directory exists.
     Initialized {
-        /// Who made it.
+        /// The member that created it.
         member: MemberName,
-        /// PostgreSQL's own identity of it.
+        /// PostgreSQL's system identifier.
         system_identifier: u64,
-        /// The timeline it is on.
+        /// The data directory's timeline.
         timeline: TimelineId,
     },
-    /// This member may promote, in this epoch, on this timeline.
+    /// Starts a new epoch, allowing one member to promote onto a given timeline.
     Grant(Box<Grant>),
-    /// A sealed member fetches what a better one has.
+    /// Directs a sealed member to fetch WAL from a more advanced one.
     FastForward(Box<FastForward>),
-    /// No renewal of this epoch is confirmed any more.
+    /// Stops the renewal of an epoch's lease.
     Revoke {
-        /// Which.
+        /// The epoch to revoke.
         epoch: Epoch,
-        /// Code of the reason.
+        /// The reason code.
         reason: String,
     },
-    /// The holder's processes are gone and its Grant is used up.
+    /// Records that the holder's PostgreSQL processes are gone and its grant is consumed.
     Release {
-        /// Which.
+        /// The released epoch.
         epoch: Epoch,
         /// The holder.
         member: MemberName,
-        /// Why, as a sentence.
+        /// A description of the reason.
         why: String,
     },
-    /// The holder has left recovery.
+    /// Records that the holder has left recovery.
     Promoted {
-        /// Which.
+        /// The holder's epoch.
         epoch: Epoch,
         /// The holder.
         member: MemberName,
-        /// Where its timeline began.
+        /// The LSN at which its timeline forked.
         fork: Lsn,
     },
-    /// A new rule for commits; live from now on, next to the others.
+    /// Proposes a new sync quorum, which becomes live in addition to the existing ones.
     Propose {
-        /// The rule; its id is the newest plus one.
+        /// The quorum. Its id must be the latest id plus one.
         rule: Rule,
     },
-    /// The rule's write quorum has everything acknowledged so far: older rules are forgotten, and
-    /// if it is the first of its epoch clients may come in.
+    /// Records that a sync quorum has flushed every commit acknowledged so far. Older quorums are
+    /// removed, and after the epoch's first activation the primary accepts clients.
     Activate {
-        /// Which epoch.
+        /// The current epoch.
         epoch: Epoch,
-        /// Which rule.
+        /// The quorum to activate.
         rule: RuleId,
-        /// The position the quorum has flushed.
+        /// The LSN that the quorum has flushed.
         at: Lsn,
-        /// Who has flushed it; at least k of the rule's set.
+        /// The standbys that have flushed it: at least `k` members of the quorum.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         by: BTreeMap<MemberName, Incarnation>,
     },
-    /// A proposed rule that was never set, and never will be.
+    /// Withdraws a proposed sync quorum that never took effect and never will.
     Withdraw {
-        /// Which epoch.
+        /// The current epoch.
         epoch: Epoch,
-        /// Which rule.
+        /// The quorum to withdraw.
         rule: RuleId,
     },
-    /// Who must confirm a commit from now on; the rules follow one by one.
+    /// Changes the synchronous replication settings. The leader then adjusts the sync quorum step
+    /// by step.
     SetDurability(Box<Durability>),
-    /// An operator changes settings, key by key; all or nothing.
+    /// Changes settings atomically.
     ChangeSettings {
-        /// What changes.
+        /// The settings to change.
         change: Box<SettingsChange>,
-        /// The revision that was seen; none: whatever it is.
+        /// The revision that the change is based on, or `None` to skip the check.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expected: Option<u64>,
-        /// Who, and why.
+        /// The actor and the reason.
         by: String,
     },
-    /// Another preset; the old lease length counts until it is settled.
+    /// Changes the timing preset. The previous lease length applies until `SettleLease`.
     SetPreset {
-        /// The new one.
+        /// The new preset.
         preset: Preset,
     },
-    /// W of the previous lease length has passed.
+    /// Records that every lease of the previous length has expired.
     SettleLease,
-    /// An operator asks for something.
+    /// Submits an operator request.
     Ask {
-        /// Chosen by the client.
+        /// The id chosen by the client.
         id: RequestId,
-        /// What.
+        /// The requested operation.
         kind: RequestKind,
-        /// Who, and why.
+        /// The actor and the reason.
         by: String,
     },
-    /// A request got further.
+    /// Advances a request.
     Step {
-        /// Which.
+        /// The request id.
         id: RequestId,
-        /// Where it is now.
+        /// The new step.
         step: Step,
     },
-    /// An operator takes a request back, or the cluster gives it up.
+    /// Ends a request, because it completed, failed or was cancelled.
     End {
-        /// Which.
+        /// The request id.
         id: RequestId,
-        /// How.
+        /// The result.
         outcome: RequestOutcome,
     },
-    /// An operator wants something done at a time.
+    /// Schedules a switchover or restart.
     Schedule(Box<Scheduling>),
-    /// An operator takes back what is scheduled.
+    /// Cancels a scheduled action.
     Unschedule {
-        /// Which.
+        /// The slot to clear.
         slot: Slot,
-        /// Who asked.
+        /// The actor.
         by: String,
     },
-    /// What is scheduled is due: it becomes a request, or is dropped when that would be refused.
+    /// Turns a due schedule into a request, or drops it if that request would be rejected.
     BeginScheduled {
-        /// Which.
+        /// The schedule id.
         id: RequestId,
     },
-    /// What is scheduled is given up.
+    /// Drops a scheduled action.
     DropScheduled {
-        /// Which.
+        /// The schedule id.
         id: RequestId,
-        /// Why, as a sentence.
+        /// A description of the reason.
         why: String,
     },
-    /// Nothing is entrusted to a member for a while.
+    /// Puts a member into maintenance mode.
     BeginMaintenance(Box<MaintenanceWish>),
-    /// It is a member like the others again.
+    /// Takes a member out of maintenance mode.
     EndMaintenance {
-        /// Which.
+        /// The member.
         member: MemberName,
-        /// Who asked, or why.
+        /// The actor or the reason.
         by: String,
     },
-    /// The cluster takes no automatic action.
+    /// Suspends automatic actions.
     Pause {
-        /// Who asked.
+        /// The actor.
         by: String,
     },
-    /// It does again.
+    /// Resumes automatic actions.
     Resume {
-        /// Who asked.
+        /// The actor.
         by: String,
     },
-    /// A host comes new; its id is the log index of this entry.
+    /// Adds a member. Its node id is the log index of this entry.
     AddMember {
-        /// Who.
+        /// The member name.
         member: MemberName,
         /// Database or witness.
         kind: MemberKind,
-        /// Where its gRPC listens.
+        /// Its gRPC address.
         peer: String,
-        /// Who asked.
+        /// The actor.
         by: String,
     },
-    /// A member is gone for good.
+    /// Removes a member permanently.
     RemoveMember {
-        /// Who.
+        /// The member.
         member: MemberName,
-        /// Even when the cluster could do less without it.
+        /// Remove it even if that reduces fault tolerance.
         force: bool,
-        /// Who asked.
+        /// The actor.
         by: String,
     },
-    /// A host comes back with an empty disk under a new id: the log index of this entry.
+    /// Readmits a member with an empty disk. Its new node id is the log index of this entry.
     ReplaceMember {
-        /// Who.
+        /// The member.
         member: MemberName,
-        /// Where its gRPC listens now.
+        /// Its new gRPC address.
         peer: String,
-        /// Who asked.
+        /// The actor.
         by: String,
     },
-    /// The new id of a member that was added or replaced votes now.
+    /// Records that the node id of an added or replaced member has become a voter.
     Replaced {
-        /// Who.
+        /// The member.
         member: MemberName,
     },
-    /// A snapshot of the whole cluster begins.
+    /// Starts a cluster snapshot.
     BeginSnapshot {
-        /// Chosen by whoever was asked.
+        /// The id chosen by the member that received the request.
         id: SnapshotId,
-        /// Who takes it, and for whom.
+        /// The snapshot's parameters.
         wish: SnapshotWish,
     },
-    /// A member adds its part to a snapshot.
+    /// Adds a member's part to a snapshot.
     DescribeSnapshot {
-        /// Which.
+        /// The snapshot id.
         id: SnapshotId,
-        /// Who.
+        /// The member.
         member: MemberName,
-        /// How it is.
+        /// The member's state.
         part: Box<MemberPart>,
     },
-    /// The snapshot's file is there.
+    /// Records that a snapshot's file is complete.
     CompleteSnapshot {
-        /// Which.
+        /// The snapshot id.
         id: SnapshotId,
-        /// Who took it.
+        /// The member that took the snapshot.
         member: MemberName,
         /// The file.
         file: SnapshotFile,
     },
-    /// The snapshot is given up; one that is complete stays so.
+    /// Aborts a snapshot. A completed snapshot is not affected.
     FailSnapshot {
-        /// Which.
+        /// The snapshot id.
         id: SnapshotId,
-        /// Why, as a sentence.
+        /// The error message.
         why: String,
     },
-    /// The file of a complete snapshot is there no more.
+    /// Records that the file of a completed snapshot no longer exists.
     LoseSnapshot {
-        /// Which.
+        /// The snapshot id.
         id: SnapshotId,
-        /// Why, as a sentence.
+        /// A description of the reason.
         why: String,
     },
-    /// A backup, a verification or a pruning begins that a schedule asks for.
+    /// Starts a scheduled backup, verification or prune run.
     BeginBackup {
-        /// Which of them.
+        /// The kind of run.
         #[serde(default, skip_serializing_if = "RunKind::is_backup")]
         what: RunKind,
-        /// The moment of the schedule, Unix milliseconds.
+        /// The scheduled time, in Unix milliseconds.
         due_unix_ms: u64,
-        /// Who takes it.
+        /// The member that performs the run.
         taker: MemberName,
-        /// The life of that member's daemon.
+        /// Identifies that member's daemon process.
         daemon_start: String,
     },
-    /// It is over.
+    /// Records the end of a scheduled run.
     EndBackup {
-        /// Log index of its beginning.
+        /// The log index at which the run began.
         run: u64,
-        /// Who takes it.
+        /// The member that performed the run.
         member: MemberName,
-        /// How.
+        /// The result.
         outcome: BackupOutcome,
     },
-    /// What has changed in the repository of backups.
+    /// Updates the backup catalog with changes in the repository.
     TellBackups {
-        /// These are there.
+        /// The backups to add or update.
         stored: Vec<CataloguedBackup>,
-        /// These are not there any more, by name.
+        /// The ids of the backups to remove.
         gone: Vec<String>,
     },
-    /// Commits did not wait as the mode promises: for the history.
+    /// Records in the history that commits bypassed synchronous replication.
     TellBypass(Box<Bypass>),
-    /// A promotion waits for members; what is at risk without them, as a sentence. For the history.
+    /// Records in the history that a failover is waiting for members, with a description of the
+    /// data at risk without them.
     TellMissing(Box<MissingTold>, String),
-    /// In a standby cluster: this member streams from the other cluster's primary, and the others from it.
+    /// Chooses the standby leader of a standby cluster. It streams from the remote primary, and the
+    /// other members stream from it.
     LeadStandbys {
-        /// Who.
+        /// The new standby leader.
         member: MemberName,
-        /// Why, as a sentence.
+        /// A description of the reason.
         why: String,
     },
-    /// The ledger begins with this timeline: of the cluster that this one follows, or of the first data.
+    /// Resets the timeline ledger to the timeline of the remote cluster or of the initial data
+    /// directory.
     BeginOn {
-        /// The timeline its members are on.
+        /// The timeline that the members are on.
         timeline: TimelineId,
     },
-    /// The data that this member brings is of a snapshot.
+    /// Records that the initial data directory was restored from a snapshot.
     Restored {
-        /// Who brings it.
+        /// The member that supplies the data directory.
         member: MemberName,
-        /// Where it came from.
+        /// The origin of the data.
         origin: Box<Origin>,
-        /// The settings of then.
+        /// The cluster settings at the time of the snapshot.
         settings: Box<Settings>,
     },
-    /// The whole cluster is put back to an earlier moment: a member begins to make a copy.
+    /// Starts an in-place point-in-time recovery of the cluster. One member begins to restore a
+    /// copy.
     BeginRestore {
-        /// Chosen by the client.
+        /// The id chosen by the client.
         id: RequestId,
-        /// Up to where, and who makes the copy.
+        /// The restore's parameters.
         wish: Box<RestoreWish>,
     },
-    /// The copy is there and ends at the target.
+    /// Records that the restored copy is complete and ends at the recovery target.
     RestoreCopied {
-        /// Of which restore.
+        /// The restore id.
         id: RequestId,
-        /// Who made it.
+        /// The member that restored the copy.
         member: MemberName,
-        /// What it is.
+        /// The restored copy.
         copy: Box<RestoredCopy>,
     },
-    /// A restore is given up before anything was touched.
+    /// Aborts a restore that has not yet affected the cluster.
     FailRestore {
-        /// Which.
+        /// The restore id.
         id: RequestId,
-        /// Why, as a sentence.
+        /// The error message.
         why: String,
     },
-    /// Another generation begins: what is restored counts, or what was before it again.
+    /// Starts a new generation from the restored copy or, for an undo, from the pre-restore data.
     TurnGeneration {
-        /// For which restore.
+        /// The restore id.
         restore: RequestId,
     },
-    /// The restored cluster stays; what was before is given up.
+    /// Makes a restore final and discards the pre-restore data.
     ConfirmRestore {
-        /// Which.
+        /// The restore id.
         id: RequestId,
-        /// Who asked, and why.
+        /// The actor and the reason.
         by: String,
     },
-    /// A restore is called off, or taken back.
+    /// Cancels or reverts a restore.
     UndoRestore {
-        /// Which.
+        /// The restore id.
         id: RequestId,
-        /// Who asked, and why.
+        /// The actor and the reason.
         by: String,
     },
     /// Every member checks its data for corruption.
     RequestScrub {
-        /// Who asked, and why.
+        /// The actor and the reason.
         by: String,
     },
     /// A scrub has confirmed corruption.
@@ -418,191 +425,194 @@ pub enum Command {
     },
 }
 
-/// What is to be done at a time, as it is asked for.
+/// The parameters of a scheduled action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scheduling {
-    /// Of the request that it becomes; chosen by the client.
+    /// The id of the resulting request, chosen by the client.
     pub id: RequestId,
-    /// What.
+    /// The action.
     pub work: Work,
-    /// When.
+    /// When the action is due.
     pub due: Due,
-    /// Takes the place of another one, if there is one; otherwise another one refuses it.
+    /// Whether to replace an existing schedule in the same slot. Otherwise that causes a rejection.
     pub replaces: bool,
-    /// Who, and why.
+    /// The actor and the reason.
     pub by: String,
 }
 
-/// Maintenance of a member, as it is asked for.
+/// The parameters of a maintenance window.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MaintenanceWish {
-    /// Whose.
+    /// The member.
     pub member: MemberName,
-    /// When it ends by itself, Unix milliseconds.
+    /// When maintenance ends automatically, in Unix milliseconds.
     pub until_unix_ms: u64,
-    /// The same, as people read it.
+    /// The end time, formatted for display.
     pub until: String,
-    /// Even when the cluster could do less without it.
+    /// Start maintenance even if that reduces fault tolerance.
     pub force: bool,
-    /// Who, and why.
+    /// The actor and the reason.
     pub by: String,
 }
 
-/// A snapshot as it is asked for.
+/// The parameters of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SnapshotWish {
-    /// Whose PostgreSQL is copied, and who keeps the file.
+    /// The member that is backed up and keeps the file.
     pub taker: MemberName,
-    /// Public keys to encrypt for; empty: not encrypted.
+    /// The public keys to encrypt for. Empty for no encryption.
     pub recipients: Vec<String>,
-    /// Who asks, and why.
+    /// The actor and the reason.
     pub by: String,
 }
 
-/// The contents of a Grant. Used once; it carries no time.
+/// A member's permission to promote. It can be used once and has no expiry; the lease limits it in
+/// time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
-    /// The new epoch: the newest plus one.
+    /// The new epoch: the latest epoch plus one.
     pub epoch: Epoch,
-    /// Who.
+    /// The member to promote.
     pub member: MemberName,
-    /// The life of its data directory.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// The timeline it must get.
+    /// The timeline that it must promote onto.
     pub timeline: TimelineId,
-    /// The timeline its WAL is on.
+    /// Its current timeline.
     pub parent: TimelineId,
     /// The end of its WAL.
     pub start: Lsn,
-    /// The first rule of the epoch.
+    /// The epoch's first sync quorum.
     pub first_rule: Rule,
-    /// Q: the sealed members it was chosen from.
+    /// The sealed members from which it was chosen.
     pub sealed: Vec<SealReport>,
-    /// Ids of the rules that were live when it was decided.
+    /// The ids of the sync quorums that were live at the time of the decision.
     pub live: Vec<RuleId>,
-    /// Code of the reason.
+    /// The reason code.
     pub reason: String,
-    /// What may be lost, when known to be more than nothing; a sentence.
+    /// A description of the possible data loss, if any.
     pub loss: Option<String>,
 }
 
-/// Why a command was refused. Nothing was changed.
+/// Why a command was rejected. The cluster state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
-    /// The group has formed already, or not yet.
+    /// The command is not valid in the current cluster state.
     #[error("{0}")]
     WrongMoment(String),
-    /// A number is not the one that is due.
-    #[error("epoch {given} was given, epoch {due} is due")]
+    /// The command names the wrong epoch.
+    #[error("stale command: it names epoch {given}, but epoch {due} is expected")]
     WrongEpoch {
-        /// What the command said.
+        /// The epoch in the command.
         given: Epoch,
-        /// What would do.
+        /// The expected epoch.
         due: Epoch,
     },
-    /// The reign is in another phase.
-    #[error("epoch {epoch} is {phase}, the command needs it {needed}")]
+    /// The epoch is in the wrong phase.
+    #[error("epoch {epoch} is {phase}, but the command requires it to be {needed}")]
     WrongPhase {
-        /// Which.
+        /// The epoch.
         epoch: Epoch,
-        /// As it is.
+        /// The current phase.
         phase: String,
-        /// As it should be.
+        /// The required phase.
         needed: &'static str,
     },
     /// No such member.
     #[error("there is no member `{0}` (see `clusterctl list`)")]
     UnknownMember(MemberName),
-    /// The data directory is another one than meant.
-    #[error("member {member}'s data directory is another life than the command names")]
+    /// The member's data directory has a different incarnation than the command names.
+    #[error("stale command: the data directory of {member} has been replaced or rewound")]
     WrongIncarnation {
-        /// Who.
+        /// The member.
         member: MemberName,
     },
-    /// The live rules changed in between.
-    #[error("the live rules changed since this was decided")]
+    /// The live sync quorums changed after the decision was made.
+    #[error("stale command: the synchronous quorum changed after the decision was made")]
     LiveChanged,
-    /// A rule's number, epoch or place is wrong.
+    /// A sync quorum has an invalid id, epoch, member set or LSN.
     #[error("{0}")]
     BadRule(String),
-    /// In `strict` a rule asks for at least `k_min` confirmations.
-    #[error("rule with {k} confirmations refused: mode strict needs at least {k_min}")]
+    /// In `strict` mode, a sync quorum must require at least `k_min` acknowledgements.
+    #[error("synchronous quorum of {k} standbys rejected: mode strict requires at least {k_min}")]
     BelowMinimum {
-        /// What the rule asks for.
+        /// The number of acknowledgements that the quorum requires.
         k: u32,
-        /// The least there may be.
+        /// The configured minimum.
         k_min: u32,
     },
-    /// Many proposals are open; one has to be activated or withdrawn first.
-    #[error("{0} proposals are open already")]
+    /// Too many sync quorum proposals are open. One must be activated or withdrawn first.
+    #[error("{0} synchronous quorum proposals are already open")]
     TooManyProposals(usize),
-    /// Only a proposal can be withdrawn: neither an epoch's first rule nor the activated one.
-    #[error("rule {0} is not an open proposal of this epoch")]
+    /// Only a proposal can be withdrawn, not the epoch's first or the activated sync quorum.
+    #[error("synchronous quorum {0} is not an open proposal of this epoch")]
     NotAProposal(RuleId),
-    /// Too few members of the rule's set have flushed the position.
-    #[error("rule {rule} needs {needed} confirmations, {have} of its members have confirmed")]
+    /// Too few members of the sync quorum have flushed the LSN.
+    #[error("synchronous quorum {rule} requires {needed} acknowledgements, but has {have}")]
     NotConfirmed {
-        /// Which.
+        /// The quorum's id.
         rule: RuleId,
-        /// Its k.
+        /// The number of acknowledgements required.
         needed: u32,
-        /// Members of its set, same life, that have.
+        /// The number of quorum members, with matching incarnation, that have acknowledged.
         have: u32,
     },
-    /// A seal the Grant rests on does not hold.
-    #[error("the seal of {member} does not count: {why}")]
+    /// A seal that the grant depends on is invalid.
+    #[error("invalid seal of {member}: {why}")]
     BadSeal {
-        /// Whose.
+        /// The sealed member.
         member: MemberName,
-        /// Why not.
+        /// Why the seal is invalid.
         why: String,
     },
-    /// An acknowledged write may be missing: a live rule is not blocked by the sealed members.
-    #[error("an acknowledged write may be missing: needs a seal of {}", list(.missing))]
+    /// An acknowledged write may be missing, because the sealed members do not block every live
+    /// sync quorum.
+    #[error("failover could lose an acknowledged write: waiting for a seal from {}", list(.missing))]
     NotBlocked {
-        /// Whose seals would help.
+        /// The members whose seals would allow the failover.
         missing: Vec<MemberName>,
     },
-    /// The candidate has less than another sealed member.
-    #[error("{member} is behind {best}, which has sealed too")]
+    /// The candidate has less WAL than another sealed member.
+    #[error("cannot promote {member}: sealed member {best} has more WAL")]
     BehindBest {
         /// The candidate.
         member: MemberName,
-        /// Who has more.
+        /// The more advanced member.
         best: MemberName,
     },
-    /// A setting will not do.
+    /// One or more settings are invalid.
     #[error("{}", .0.join("; "))]
     BadSettings(Vec<String>),
-    /// Somebody else changed the settings meanwhile.
+    /// The settings were changed concurrently.
     #[error(
-        "the settings are at revision {revision}, not {expected}: somebody changed them meanwhile (look again)"
+        "the settings were changed concurrently: they are at revision {revision}, not \
+         {expected} (review them and retry)"
     )]
     SettingsMoved {
-        /// What the one who asks has seen.
+        /// The revision that the change is based on.
         expected: u64,
-        /// As it is.
+        /// The current revision.
         revision: u64,
     },
-    /// The timeline was given before.
-    #[error("timeline {0} was given before")]
+    /// The timeline is already allocated.
+    #[error("timeline {0} is already allocated")]
     TimelineUsed(TimelineId),
-    /// There is one already.
-    #[error("a {what} is scheduled for {due} already; take it back first (`clusterctl flush`)")]
+    /// The schedule slot is occupied.
+    #[error("a {what} is already scheduled for {due}; cancel it first (`clusterctl flush`)")]
     Scheduled {
-        /// What.
+        /// The scheduled action.
         what: String,
-        /// When.
+        /// When it is due.
         due: String,
     },
-    /// There is nothing to take back.
+    /// There is no schedule to cancel.
     #[error("{0}")]
     NotScheduled(String),
-    /// An operator's request cannot be taken.
+    /// An operator request cannot be accepted.
     #[error("{0}")]
     Refused(String),
 }

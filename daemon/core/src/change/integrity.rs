@@ -5,13 +5,13 @@ use crate::model::{ClusterState, MemberName};
 use super::apply::{Applied, At, note, with_a_server};
 use super::command::Rejected;
 
-pub(super) fn request_scrub(state: &mut ClusterState, at: At, by: &str) -> Applied {
+pub(in crate::change) fn request_scrub(state: &mut ClusterState, at: At, by: &str) -> Applied {
     state.integrity.requested = Some(at.index);
     note(state, at, "scrub-requested", None, by.to_owned());
     Applied::Changed
 }
 
-pub(super) fn record(
+pub(in crate::change) fn record(
     state: &mut ClusterState,
     at: At,
     member: &MemberName,
@@ -32,7 +32,7 @@ pub(super) fn record(
     Ok(Applied::Changed)
 }
 
-pub(super) fn clear(state: &mut ClusterState, at: At, member: &MemberName) -> Applied {
+pub(in crate::change) fn clear(state: &mut ClusterState, at: At, member: &MemberName) -> Applied {
     if state.integrity.corrupt.remove(member).is_none() {
         return Applied::Unchanged;
     }

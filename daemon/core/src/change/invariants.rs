@@ -1,83 +1,82 @@
-//! What must be true of the replicated truth after every apply, in production too.
+//! Invariants of the cluster state, checked after every command, also in production.
 
 use crate::model::{ClusterState, Phase};
 
-/// Every sentence that does not hold; empty when all is well.
-///
-/// Sources: hazards 7, S2 (epoch and timelines) and S9 (live rules).
+/// Returns one message for each violated invariant.
 pub fn check(state: &ClusterState) -> Vec<String> {
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     let entries = &state.ledger.entries;
     for pair in entries.windows(2) {
         if pair[1].epoch.0 != pair[0].epoch.0 + 1 {
-            broken.push(format!(
+            violations.push(format!(
                 "epoch {} follows epoch {}",
                 pair[1].epoch, pair[0].epoch
             ));
         }
         if pair[1].timeline <= pair[0].timeline {
-            broken.push(format!("timeline {} was given twice", pair[1].timeline));
+            violations.push(format!("timeline {} was allocated twice", pair[1].timeline));
         }
     }
-    // What came before a standby cluster followed another one is forgotten.
-    let begins_anew = entries.is_empty() && state.standby_leader.is_some();
-    if !begins_anew
-        && entries.last().map(|entry| entry.epoch) != state.reign.as_ref().map(|reign| reign.epoch)
+    // A standby cluster resets its ledger when it starts to follow a remote primary.
+    let is_ledger_reset = entries.is_empty() && state.standby_leader.is_some();
+    if !is_ledger_reset
+        && entries.last().map(|entry| entry.epoch) != state.reign.as_ref().map(|epoch_state| epoch_state.epoch)
     {
-        broken.push("the newest reign is not the newest ledger entry".to_owned());
+        violations.push("the latest epoch does not match the latest ledger entry".to_owned());
     }
-    if !begins_anew && state.reign.is_some() && state.live_rules.is_empty() {
-        broken.push("no rule is live".to_owned());
+    if !is_ledger_reset && state.reign.is_some() && state.live_rules.is_empty() {
+        violations.push("no synchronous quorum is live".to_owned());
     }
     for pair in state.live_rules.windows(2) {
         if pair[1].id <= pair[0].id || pair[1].epoch < pair[0].epoch {
-            broken.push(format!(
-                "rule {} stands behind rule {}",
+            violations.push(format!(
+                "synchronous quorum {} is listed after quorum {}",
                 pair[1].id, pair[0].id
             ));
         }
     }
-    if let Some(reign) = &state.reign {
-        if reign.is_activated && reign.fork.is_none() {
-            broken.push(format!(
-                "epoch {} is activated and not promoted",
-                reign.epoch
+    if let Some(epoch_state) = &state.reign {
+        if epoch_state.is_activated && epoch_state.fork.is_none() {
+            violations.push(format!(
+                "epoch {} is activated but not promoted",
+                epoch_state.epoch
             ));
         }
-        // Where a restore is undone the rules of before it are live again, until the next Grant.
-        if reign.is_activated
+        // After a restore is undone, the pre-restore sync quorums are live again until the next
+        // grant.
+        if epoch_state.is_activated
             && !state.has_turned()
             && let Some(old) = state
                 .live_rules
                 .iter()
-                .find(|rule| rule.epoch != reign.epoch)
+                .find(|rule| rule.epoch != epoch_state.epoch)
         {
-            broken.push(format!(
-                "epoch {} is activated and {old} of epoch {} is live",
-                reign.epoch, old.epoch
+            violations.push(format!(
+                "epoch {} is activated but {old} of epoch {} is still live",
+                epoch_state.epoch, old.epoch
             ));
         }
-        if reign.phase != Phase::Granted && reign.ended_because.is_none() {
-            broken.push(format!("epoch {} ended without a reason", reign.epoch));
+        if epoch_state.phase != Phase::Granted && epoch_state.ended_because.is_none() {
+            violations.push(format!("epoch {} ended without a reason", epoch_state.epoch));
         }
-        if !state.members.contains_key(&reign.holder) {
-            broken.push(format!("the holder {} is no member", reign.holder));
+        if !state.members.contains_key(&epoch_state.holder) {
+            violations.push(format!("lease holder {} is not a member", epoch_state.holder));
         }
     }
-    for (place, schedule) in state.schedules.iter().enumerate() {
+    for (index, schedule) in state.schedules.iter().enumerate() {
         let slot = schedule.work.slot();
-        if state.schedules[..place]
+        if state.schedules[..index]
             .iter()
-            .any(|it| it.work.slot() == slot)
+            .any(|earlier| earlier.work.slot() == slot)
         {
-            broken.push(format!("{} is scheduled twice", schedule.work));
+            violations.push(format!("{} is scheduled twice", schedule.work));
         }
     }
     let mut nodes: Vec<u64> = state.members.values().map(|member| member.node.0).collect();
     nodes.sort_unstable();
     nodes.dedup();
     if nodes.len() != state.members.len() {
-        broken.push("two members have one Raft id".to_owned());
+        violations.push("two members have the same Raft node id".to_owned());
     }
-    broken
+    violations
 }

@@ -1,15 +1,15 @@
-//! Commands about the maintenance of a member.
+//! Commands for a member's maintenance mode.
 
 use crate::model::{ClusterState, Maintenance, MemberName};
 
 use super::apply::{self, Applied, At, note};
 use super::command::{MaintenanceWish, Rejected};
 
-/// It begins, or gets another end.
-pub(super) fn begin(
+/// Starts maintenance, or changes its end time.
+pub(in crate::change) fn begin(
     state: &mut ClusterState,
     at: At,
-    wish: &MaintenanceWish,
+    spec: &MaintenanceWish,
 ) -> Result<Applied, Rejected> {
     let MaintenanceWish {
         member,
@@ -17,22 +17,23 @@ pub(super) fn begin(
         until,
         force,
         by,
-    } = wish;
+    } = spec;
     apply::with_a_server(state, member)?;
-    if state.granted().is_some_and(|reign| reign.holder == *member) {
+    if state.granted().is_some_and(|epoch_state| epoch_state.holder == *member) {
         return Err(Rejected::Refused(format!(
-            "{member} is the primary: hand over first (`clusterctl switchover --from {member}`)"
+            "{member} is the primary: switch over first (`clusterctl switchover --from \
+             {member}`)"
         )));
     }
-    if let Some(known) = state.maintenance.get_mut(member) {
-        if known.until_unix_ms == *until_unix_ms && known.by == *by {
+    if let Some(existing) = state.maintenance.get_mut(member) {
+        if existing.until_unix_ms == *until_unix_ms && existing.by == *by {
             return Ok(Applied::Unchanged);
         }
-        known.until_unix_ms = *until_unix_ms;
-        known.by.clone_from(by);
+        existing.until_unix_ms = *until_unix_ms;
+        existing.by.clone_from(by);
     } else {
-        if let Some(why) = missed(state, member).filter(|_| !force) {
-            return Err(Rejected::Refused(format!("{why}; --force does it anyway")));
+        if let Some(risk) = missed(state, member).filter(|_| !force) {
+            return Err(Rejected::Refused(format!("{risk}; use --force to proceed anyway")));
         }
         state.maintenance.insert(
             member.clone(),
@@ -48,32 +49,34 @@ pub(super) fn begin(
     Ok(Applied::Changed)
 }
 
-/// What the cluster could not do without this member, as its tags and settings say.
+/// Describes the fault tolerance that the cluster would lose without this member, based on tags and
+/// settings.
 fn missed(state: &ClusterState, member: &MemberName) -> Option<String> {
-    let holder = state.granted().map(|reign| &reign.holder);
+    let holder = state.granted().map(|epoch_state| &epoch_state.holder);
     let others = || {
         let all = state.databases().map(|(name, _)| name);
         all.filter(move |name| *name != member && Some(*name) != holder)
     };
     let mut missed = Vec::new();
-    let confirm = others().filter(|it| state.sync_priority(it) > 0).count() as u64;
+    let sync_candidates = others().filter(|standby| state.sync_priority(standby) > 0).count() as u64;
     let k = u64::from(state.settings.wanted_k());
-    if state.sync_priority(member) > 0 && confirm < k {
+    if state.sync_priority(member) > 0 && sync_candidates < k {
         missed.push(format!(
-            "without {member} {confirm} standbys could confirm commits, of {k} that are wanted"
+            "without {member}, only {sync_candidates} of the {k} required synchronous standbys would \
+             be available"
         ));
     }
     let promotable = |name: &MemberName| state.tags_of(name).priority() > 0;
     if promotable(member) && !others().any(promotable) {
         missed.push(format!(
-            "without {member} nobody could take over when the primary is lost"
+            "without {member}, no standby could be promoted if the primary fails"
         ));
     }
     (!missed.is_empty()).then(|| missed.join("; "))
 }
 
-/// It ends.
-pub(super) fn end(
+/// Ends maintenance.
+pub(in crate::change) fn end(
     state: &mut ClusterState,
     at: At,
     member: &MemberName,

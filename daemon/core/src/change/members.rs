@@ -1,4 +1,4 @@
-//! Commands about who is a member: one more, one less, and one that comes back with an empty disk.
+//! Commands that add, remove and replace members.
 
 use crate::model::{Addresses, ClusterState, Member, MemberKind, MemberName, NodeId, Tags};
 
@@ -6,26 +6,27 @@ use super::apply::{Applied, At, member_mut, note};
 use super::command::Rejected;
 use super::settings;
 
-/// A host that comes new. Its id is the index of this entry; it votes once it has caught up.
-pub(super) fn add(
+/// Adds a member. Its node id is the index of this entry, and it becomes a voter once it has caught
+/// up.
+pub(in crate::change) fn add(
     state: &mut ClusterState,
     at: At,
     (name, kind, peer): (&MemberName, MemberKind, &str),
     by: &str,
 ) -> Result<Applied, Rejected> {
     let is_new = |member: &Member| member.joining == Some(member.node);
-    if let Some(known) = state.members.get(name) {
-        if is_new(known) && known.addresses.peer == peer {
+    if let Some(existing) = state.members.get(name) {
+        if is_new(existing) && existing.addresses.peer == peer {
             return Ok(Applied::Unchanged);
         }
         return Err(Rejected::Refused(format!(
-            "{name} is a member already; a host whose disk is gone comes back with `clusterctl members \
+            "{name} is already a member; if its disk was lost, use `clusterctl members \
              replace {name}`"
         )));
     }
     let mut members = state.members.iter();
-    if let Some((other, _)) = members.find(|(_, it)| it.addresses.peer == peer) {
-        return Err(Rejected::Refused(format!("{other} listens on {peer}")));
+    if let Some((other, _)) = members.find(|(_, existing_member)| existing_member.addresses.peer == peer) {
+        return Err(Rejected::Refused(format!("member {other} already uses the address {peer}")));
     }
     let node = NodeId(at.index);
     let member = Member {
@@ -45,9 +46,9 @@ pub(super) fn add(
     Ok(Applied::Changed)
 }
 
-/// A member that is gone for good. Nothing of an acknowledged commit may hang on it: it is refused while there is no
-/// primary, and while a rule counts on it.
-pub(super) fn remove(
+/// Removes a member permanently. This is rejected while there is no primary or while the member is
+/// in a live sync quorum, because it may hold the only copy of an acknowledged commit.
+pub(in crate::change) fn remove(
     state: &mut ClusterState,
     at: At,
     name: &MemberName,
@@ -57,11 +58,11 @@ pub(super) fn remove(
     if !state.members.contains_key(name) {
         return Err(Rejected::UnknownMember(name.clone()));
     }
-    if let Some(why) = needed(state, name) {
-        return Err(Rejected::Refused(why));
+    if let Some(reason) = needed(state, name) {
+        return Err(Rejected::Refused(reason));
     }
-    if let Some(why) = missed(state, name).filter(|_| !force) {
-        return Err(Rejected::Refused(format!("{why}; --force does it anyway")));
+    if let Some(reason) = missed(state, name).filter(|_| !force) {
+        return Err(Rejected::Refused(format!("{reason}; use --force to proceed anyway")));
     }
     let mut kinds = state.kinds();
     kinds.remove(name);
@@ -80,16 +81,17 @@ pub(super) fn remove(
     Ok(Applied::Changed)
 }
 
-/// Why the cluster cannot do without this member now.
+/// Why the member cannot be removed now.
 fn needed(state: &ClusterState, name: &MemberName) -> Option<String> {
-    let Some(reign) = state.granted().filter(|reign| reign.is_activated) else {
+    let Some(epoch_state) = state.granted().filter(|epoch_state| epoch_state.is_activated) else {
         return Some(format!(
-            "there is no primary, and {name} may have what the next one needs; wait until there is one"
+            "there is no primary, and {name} may have WAL that the next one needs; wait \
+             until a primary is promoted"
         ));
     };
-    if reign.holder == *name {
+    if epoch_state.holder == *name {
         return Some(format!(
-            "{name} is the primary: hand over first (`clusterctl switchover --from {name}`)"
+            "{name} is the primary: switch over first (`clusterctl switchover --from {name}`)"
         ));
     }
     if state
@@ -98,7 +100,8 @@ fn needed(state: &ClusterState, name: &MemberName) -> Option<String> {
         .any(|rule| rule.set.contains_key(name))
     {
         return Some(format!(
-            "commits may count on {name}: this ends some seconds after its PostgreSQL has stopped"
+            "{name} is in the synchronous quorum: stop its PostgreSQL server and retry after \
+             a few seconds"
         ));
     }
     if state
@@ -106,32 +109,32 @@ fn needed(state: &ClusterState, name: &MemberName) -> Option<String> {
         .as_ref()
         .is_some_and(|restore| restore.is_open())
     {
-        return Some("a restore of the cluster is under way, or not confirmed".to_owned());
+        return Some("a cluster restore is in progress or not yet confirmed".to_owned());
     }
     if let Some(request) = state.open_requests().first() {
-        return Some(format!("{} is under way", request.kind.verb()));
+        return Some(format!("{} is in progress", request.kind.verb()));
     }
     let mut schedules = state.schedules.iter();
-    let scheduled = schedules.find(|it| it.work.members().contains(&name));
-    scheduled.map(|it| format!("{} is scheduled; take it back first", it.work))
+    let scheduled = schedules.find(|schedule| schedule.work.members().contains(&name));
+    scheduled.map(|schedule| format!("{} is scheduled; cancel it first", schedule.work))
 }
 
-/// What the cluster could not do any more.
+/// Describes the fault tolerance that the cluster would lose without this member.
 fn missed(state: &ClusterState, name: &MemberName) -> Option<String> {
     (state.members.len() == 3).then(|| {
-        format!("without {name} two voters are left, and the loss of either stops all writes")
+        format!("without {name} only two voters are left, and losing either stops all writes")
     })
 }
 
-/// A host comes back with an empty disk under a new id.
-pub(super) fn replace(
+/// Assigns a new node id to a member that returns with an empty disk.
+pub(in crate::change) fn replace(
     state: &mut ClusterState,
     at: At,
     name: &MemberName,
     peer: &str,
     by: &str,
 ) -> Result<Applied, Rejected> {
-    if state.granted().is_some_and(|reign| reign.holder == *name) {
+    if state.granted().is_some_and(|epoch_state| epoch_state.holder == *name) {
         return Err(Rejected::Refused(format!(
             "{name} is the primary; switch over first"
         )));
@@ -139,20 +142,20 @@ pub(super) fn replace(
     let member = member_mut(state, name)?;
     let node = NodeId(at.index);
     if member.joining == Some(member.node) {
-        // It never voted: nobody's vote is to be taken over.
+        // The old id never became a voter, so there is no voter to swap out.
         member.node = node;
     }
     member.joining = Some(node);
     member.addresses.peer = peer.to_owned();
-    // Its old data, promises and acknowledgements are gone with its disk.
+    // Its data, seals and acknowledgements were lost with its disk.
     member.incarnation = None;
     let text = format!("new id {node} by {by}");
     note(state, at, "replace", Some(name), text);
     Ok(Applied::Changed)
 }
 
-/// The new id votes.
-pub(super) fn replaced(
+/// Records that the new node id has become a voter.
+pub(in crate::change) fn replaced(
     state: &mut ClusterState,
     at: At,
     name: &MemberName,
@@ -161,11 +164,11 @@ pub(super) fn replaced(
     let Some(node) = member.joining.take() else {
         return Ok(Applied::Unchanged);
     };
-    let what = match member.node == node {
+    let kind = match member.node == node {
         true => "member-joined",
         false => "replaced",
     };
     member.node = node;
-    note(state, at, what, Some(name), format!("votes as {node}"));
+    note(state, at, kind, Some(name), format!("votes as {node}"));
     Ok(Applied::Changed)
 }

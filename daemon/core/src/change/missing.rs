@@ -1,5 +1,5 @@
-//! The history tells since when a promotion waits for members that may have an acknowledged write. The
-//! next Grant ends it.
+//! Records in the history that a failover is waiting for members that may hold an acknowledged
+//! write. The next grant clears the record.
 
 use crate::model::ClusterState;
 use crate::model::missing::MissingTold;
@@ -7,30 +7,30 @@ use crate::model::missing::MissingTold;
 use super::apply::{Applied, At, note};
 use super::command::Rejected;
 
-/// Told by the leader, between two reigns.
-pub(super) fn tell(
+/// Records the leader's report. Valid only while no epoch is granted.
+pub(in crate::change) fn tell(
     state: &mut ClusterState,
     at: At,
-    told: &MissingTold,
+    report: &MissingTold,
     at_risk: &str,
 ) -> Result<Applied, Rejected> {
-    if state.granted().is_some() || state.epoch() != told.epoch {
+    if state.granted().is_some() || state.epoch() != report.epoch {
         return Err(Rejected::WrongMoment(format!(
-            "epoch {} is not the one that waits",
-            told.epoch
+            "no failover is pending after epoch {}",
+            report.epoch
         )));
     }
-    let names: Vec<&str> = told.members.iter().map(|it| it.as_str()).collect();
+    let names: Vec<&str> = report.members.iter().map(|member| member.as_str()).collect();
     let text = format!(
         "nobody is promoted before enough of them are back: {}; at risk: {at_risk}",
         names.join(", ")
     );
     note(state, at, "members-missing", None, text);
     let before = state.missing_told.take();
-    let mut known = told.clone();
-    if let Some(before) = before.filter(|before| before.epoch == told.epoch) {
-        known.members.extend(before.members);
+    let mut merged = report.clone();
+    if let Some(before) = before.filter(|before| before.epoch == report.epoch) {
+        merged.members.extend(before.members);
     }
-    state.missing_told = Some(known);
+    state.missing_told = Some(merged);
     Ok(Applied::Changed)
 }

@@ -1,4 +1,4 @@
-//! How the truth moves: every change there is, and what refuses it.
+//! State transitions: the commands that change the cluster state, and their validation.
 
 pub mod apply;
 mod backup;

@@ -1,5 +1,7 @@
-//! Commands about a restore of the whole cluster: one at a time, nothing touched before the copy is proven, and a way
-//! back until it is confirmed.
+//! Commands for an in-place restore of the cluster.
+//!
+//! Only one restore runs at a time. It does not affect the cluster until the restored copy is
+//! verified, and it can be undone until it is confirmed.
 
 use std::collections::BTreeMap;
 
@@ -13,66 +15,67 @@ use crate::model::{
 use super::apply::{Applied, At, note, with_a_server};
 use super::command::Rejected;
 
-/// One begins: its member makes the copy.
-pub(super) fn begin(
+/// Starts a restore. The chosen member then restores a copy.
+pub(in crate::change) fn begin(
     state: &mut ClusterState,
     at: At,
     id: &RequestId,
-    wish: &RestoreWish,
+    spec: &RestoreWish,
 ) -> Result<Applied, Rejected> {
-    let refused = |why: String| Err(Rejected::Refused(why));
-    if let Some(known) = &state.restore {
-        if known.id == *id {
-            return match known.wish == *wish {
+    let refused = |reason: String| Err(Rejected::Refused(reason));
+    if let Some(existing) = &state.restore {
+        if existing.id == *id {
+            return match existing.wish == *spec {
                 true => Ok(Applied::Unchanged),
-                false => refused(format!("restore {id} was another one")),
+                false => refused(format!("restore id {id} is already used by a different restore")),
             };
         }
         if state.is_coming_back() {
             return Err(Rejected::WrongMoment(
-                "what was before the last restore is only coming back".to_owned(),
+                "the previous restore is still being undone".to_owned(),
             ));
         }
-        if known.is_open() {
+        if existing.is_open() {
             return refused(format!(
-                "the restore to {} is not over: `clusterctl restore confirm` or `clusterctl restore undo` ends it",
-                known.wish.target
+                "the restore to {} is not finished: run `clusterctl restore confirm` or \
+                 `clusterctl restore undo` first",
+                existing.wish.target
             ));
         }
     }
-    with_a_server(state, &wish.member)?;
+    with_a_server(state, &spec.member)?;
     if state.system_identifier.is_none() || state.reign.is_none() {
         return Err(Rejected::WrongMoment(
-            "the cluster never had a primary: there is nothing to put back".to_owned(),
+            "the cluster has never had a primary, so there is nothing to restore".to_owned(),
         ));
     }
-    if let Some(why) = state.never_promoted(&wish.member) {
+    if let Some(reason) = state.never_promoted(&spec.member) {
         return refused(format!(
-            "{} {why}: whoever makes the copy is the first primary on it",
-            wish.member
+            "{} {reason}: the member that restores the copy must be promotable",
+            spec.member
         ));
     }
     state.restore = Some(Restore {
         id: id.clone(),
-        wish: wish.clone(),
+        wish: spec.clone(),
         at_unix_ms: at.unix_ms,
         index: at.index,
         stage: RestoreStage::Copying,
     });
-    let text = format!("to {}, by {}", wish.target, wish.by);
-    note(state, at, "restore", Some(&wish.member), text);
+    let text = format!("to {}, by {}", spec.target, spec.by);
+    note(state, at, "restore", Some(&spec.member), text);
     Ok(Applied::Changed)
 }
 
 fn known<'a>(state: &'a mut ClusterState, id: &RequestId) -> Result<&'a mut Restore, Rejected> {
     match &mut state.restore {
         Some(restore) if restore.id == *id => Ok(restore),
-        Some(_) | None => Err(Rejected::Refused(format!("there is no restore {id} now"))),
+        Some(_) | None => Err(Rejected::Refused(format!("{id} is not the current restore"))),
     }
 }
 
-/// The copy is there, and ends at the target.
-pub(super) fn copied(
+/// Records that the copy is complete and ends at the recovery target.
+pub(in crate::change) fn copied(
     state: &mut ClusterState,
     at: At,
     id: &RequestId,
@@ -82,9 +85,9 @@ pub(super) fn copied(
     let is_known = state.ledger.position(copy.timeline, copy.end).is_some();
     let restore = known(state, id)?;
     if restore.wish.member != *member {
-        let maker = &restore.wish.member;
+        let restoring_member = &restore.wish.member;
         return Err(Rejected::Refused(format!(
-            "{maker} makes the copy, not {member}"
+            "the copy is being restored by {restoring_member}, not {member}"
         )));
     }
     match &restore.stage {
@@ -92,13 +95,13 @@ pub(super) fn copied(
         RestoreStage::Copying => {}
         _ => {
             return Err(Rejected::WrongMoment(format!(
-                "nobody waits for a copy for restore {id}"
+                "restore {id} is not waiting for a copy"
             )));
         }
     }
     if !is_known {
         return Err(Rejected::Refused(format!(
-            "the copy is on timeline {}, which this cluster never had",
+            "the restored copy is on timeline {}, which is not in this cluster's history",
             copy.timeline
         )));
     }
@@ -111,12 +114,12 @@ pub(super) fn copied(
     Ok(Applied::Changed)
 }
 
-/// It is given up; only as long as nothing was touched.
-pub(super) fn fail(
+/// Aborts a restore that has not yet affected the cluster.
+pub(in crate::change) fn fail(
     state: &mut ClusterState,
     at: At,
     id: &RequestId,
-    why: &str,
+    reason: &str,
 ) -> Result<Applied, Rejected> {
     let restore = known(state, id)?;
     if !matches!(
@@ -124,21 +127,21 @@ pub(super) fn fail(
         RestoreStage::Copying | RestoreStage::Copied(_)
     ) {
         return Err(Rejected::WrongMoment(format!(
-            "restore {id} is beyond that"
+            "restore {id} can no longer be aborted"
         )));
     }
-    let why = why.to_owned();
-    restore.stage = RestoreStage::Failed { why: why.clone() };
+    let reason = reason.to_owned();
+    restore.stage = RestoreStage::Failed { why: reason.clone() };
     let member = restore.wish.member.clone();
-    note(state, at, "restore-failed", Some(&member), why);
+    note(state, at, "restore-failed", Some(&member), reason);
     Ok(Applied::Changed)
 }
 
-/// Another generation begins, here or back. There is no primary at this moment.
-pub(super) fn turn(state: &mut ClusterState, at: At, id: &RequestId) -> Result<Applied, Rejected> {
-    if let Some(reign) = state.granted() {
+/// Starts a new generation, for a restore or its undo. No epoch may be granted at this point.
+pub(in crate::change) fn turn(state: &mut ClusterState, at: At, id: &RequestId) -> Result<Applied, Rejected> {
+    if let Some(epoch_state) = state.granted() {
         return Err(Rejected::WrongPhase {
-            epoch: reign.epoch,
+            epoch: epoch_state.epoch,
             phase: "granted".to_owned(),
             needed: "revoked or released",
         });
@@ -147,13 +150,13 @@ pub(super) fn turn(state: &mut ClusterState, at: At, id: &RequestId) -> Result<A
         RestoreStage::Copied(copy) => turn_to(state, at, copy),
         RestoreStage::Undoing(before) => turn_back(state, at, before),
         _ => Err(Rejected::WrongMoment(format!(
-            "restore {id} does not begin another generation now"
+            "restore {id} is not ready to start a new generation"
         ))),
     }
 }
 
 fn turn_to(state: &mut ClusterState, at: At, copy: RestoredCopy) -> Result<Applied, Rejected> {
-    let (Some(restore), Some(reign)) = (&mut state.restore, &state.reign) else {
+    let (Some(restore), Some(epoch_state)) = (&mut state.restore, &state.reign) else {
         return Err(Rejected::WrongMoment("there is no restore".to_owned()));
     };
     let member = restore.wish.member.clone();
@@ -162,13 +165,13 @@ fn turn_to(state: &mut ClusterState, at: At, copy: RestoredCopy) -> Result<Appli
          `clusterctl restore confirm`; by {}",
         copy.end, copy.timeline, restore.wish.by
     );
-    let (epoch, life) = (reign.epoch, copy.incarnation);
-    // Until its primary is activated nothing may be done without the copy.
+    let (epoch, incarnation) = (epoch_state.epoch, copy.incarnation);
+    // This quorum makes every failover depend on the copy until the new primary is activated.
     let only_copy = Rule {
         id: RuleId(state.last_rule.0 + 1),
         epoch,
         k: 1,
-        set: BTreeMap::from([(member.clone(), life)]),
+        set: BTreeMap::from([(member.clone(), incarnation)]),
     };
     state.last_rule = only_copy.id;
     let before = Before {
@@ -182,7 +185,7 @@ fn turn_to(state: &mut ClusterState, at: At, copy: RestoredCopy) -> Result<Appli
             timeline: copy.timeline,
             end: copy.end,
         },
-        copy: Some((member.clone(), life)),
+        copy: Some((member.clone(), incarnation)),
     };
     restore.stage = RestoreStage::Turned { copy, before };
     begin_generation(state, trunk);
@@ -218,22 +221,24 @@ fn begin_generation(state: &mut ClusterState, trunk: Trunk) {
     }
 }
 
-/// It stays. Not while it has no open primary: before there was one nobody has seen what it is, and after it the
-/// only copy may be lost with it, while what was before is still there.
-pub(super) fn confirm(
+/// Makes the restore final. This requires an activated primary: before that, the restored data has
+/// not been inspected, and if the primary has failed, the only restored copy may be lost while the
+/// pre-restore data still exists.
+pub(in crate::change) fn confirm(
     state: &mut ClusterState,
     at: At,
     id: &RequestId,
     by: &str,
 ) -> Result<Applied, Rejected> {
-    let is_open = state.granted().is_some_and(|reign| reign.is_activated);
+    let is_open = state.granted().is_some_and(|epoch_state| epoch_state.is_activated);
     let restore = known(state, id)?;
     match &restore.stage {
         RestoreStage::Confirmed => return Ok(Applied::Unchanged),
         RestoreStage::Turned { .. } if is_open => {}
         _ => {
             return Err(Rejected::WrongMoment(
-                "there is nothing to confirm: the restored cluster is not open. `clusterctl restore undo` takes it back"
+                "cannot confirm the restore: the restored cluster has no running primary; \
+                 use `clusterctl restore undo` to revert it"
                     .to_owned(),
             ));
         }
@@ -244,20 +249,20 @@ pub(super) fn confirm(
     Ok(Applied::Changed)
 }
 
-/// It is called off, or taken back.
-pub(super) fn undo(
+/// Cancels a restore that has not yet affected the cluster, or reverts one that has.
+pub(in crate::change) fn undo(
     state: &mut ClusterState,
     at: At,
     id: &RequestId,
     by: &str,
 ) -> Result<Applied, Rejected> {
     let restore = known(state, id)?;
-    let (stage, what, text) = match &restore.stage {
+    let (stage, kind, text) = match &restore.stage {
         RestoreStage::Undoing(_) | RestoreStage::Undone => return Ok(Applied::Unchanged),
         RestoreStage::Copying | RestoreStage::Copied(_) => {
-            let why = format!("called off by {by}; nothing was touched");
-            let stage = RestoreStage::Failed { why: why.clone() };
-            (stage, "restore-failed", why)
+            let reason = format!("called off by {by}; nothing was touched");
+            let stage = RestoreStage::Failed { why: reason.clone() };
+            (stage, "restore-failed", reason)
         }
         RestoreStage::Turned { before, .. } => {
             let text = format!("by {by}; what was written since then is given up");
@@ -265,49 +270,53 @@ pub(super) fn undo(
         }
         RestoreStage::Confirmed => {
             return Err(Rejected::Refused(
-                "the restore was confirmed: what was before is given up. Restore to a moment of then instead"
+                "cannot undo the restore: it was confirmed and the pre-restore data was \
+                 discarded; run a new restore to an earlier point instead"
                     .to_owned(),
             ));
         }
-        RestoreStage::Failed { why } => {
+        RestoreStage::Failed { why: reason } => {
             return Err(Rejected::Refused(format!(
-                "the restore has changed nothing: {why}"
+                "there is nothing to undo, because the restore failed without changing the \
+                 cluster: {reason}"
             )));
         }
     };
     restore.stage = stage;
-    note(state, at, what, None, text);
+    note(state, at, kind, None, text);
     Ok(Applied::Changed)
 }
 
-/// Clients come in: from now on whoever follows from the copy is as good as it.
-pub(super) fn opened(state: &mut ClusterState) {
+/// Called on activation. From then on, standbys derived from the restored copy are as valid as the
+/// copy.
+pub(in crate::change) fn opened(state: &mut ClusterState) {
     if let Some(trunk) = &mut state.trunk {
         trunk.copy = None;
     }
 }
 
-/// Where a Grant begins must be of this generation, whoever asks for it.
-pub(super) fn check_grant(
+/// Checks that a grant's start position belongs to the current generation, even in a forced
+/// failover.
+pub(in crate::change) fn check_grant(
     state: &ClusterState,
-    (member, life): (&MemberName, Incarnation),
-    place: (TimelineId, Lsn),
+    (member, incarnation): (&MemberName, Incarnation),
+    position: (TimelineId, Lsn),
 ) -> Result<(), Rejected> {
-    match state.counts((member, life), place) {
+    match state.counts((member, incarnation), position) {
         true => Ok(()),
         false => Err(Rejected::BadSeal {
             member: member.clone(),
-            why: "its data is of another generation than this one".to_owned(),
+            why: "its data directory belongs to another generation of the cluster".to_owned(),
         }),
     }
 }
 
-/// Nobody moves the primary while another generation is about to begin.
-pub(super) fn check_move(state: &ClusterState) -> Result<(), Rejected> {
+/// Rejects a switchover or failover while a new generation is starting.
+pub(in crate::change) fn check_move(state: &ClusterState) -> Result<(), Rejected> {
     let is_turning = state.restore.as_ref().is_some_and(Restore::wants_to_turn);
     match is_turning || state.awaited_copy().is_some() {
         true => Err(Rejected::Refused(
-            "a restore of the cluster is under way (`clusterctl restore status`)".to_owned(),
+            "a cluster restore is in progress (see `clusterctl restore status`)".to_owned(),
         )),
         false => Ok(()),
     }

@@ -1,8 +1,8 @@
-//! Commands about rules: Propose, Activate, Withdraw, the durability settings, and what a Grant must
-//! prove where no acknowledged write may be lost.
+//! Commands for sync quorums and durability settings, and the checks that keep a grant from losing
+//! acknowledged writes.
 //!
-//! Live grows by Grant and Propose; it shrinks in two places only, `Activate` (everything older)
-//! and `Withdraw` (itself). Proposing never removes. Source: DESIGN section 7.
+//! `Grant` and `Propose` add live quorums and never remove any. `Activate` removes all older
+//! quorums, and `Withdraw` removes one proposal. See `docs/internals/design.md`, section 7.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +17,14 @@ use super::apply::{Applied, At, changed, needs_granted, note, reign_mut};
 use super::command::{Grant, Rejected};
 use super::restore;
 
-/// So many proposals may be open at once: the leader needs two (a change, then a degrade while it
-/// is under way); more are a fault that would grow without end.
+/// Maximum number of open proposals. The leader needs two (a change, then a degradation while it is
+/// in progress); more indicate a fault that would grow the list without bound.
 const MOST_PROPOSALS: usize = 8;
 
-/// What must hold of a Grant beyond epoch, phase, incarnation and live rules: outside `async`, and
-/// unless an operator forced it and the Grant says what may be lost, Q blocks every live rule and nobody
-/// in Q has more.
-pub(super) fn check_grant(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
+/// Checks the durability conditions of a grant: the sealed members block every live sync quorum,
+/// and none has more WAL than the candidate. These two checks are skipped in `async` mode, and for
+/// a forced failover whose grant records the possible loss.
+pub(in crate::change) fn check_grant(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
     check_new_rule(state, &grant.first_rule, grant.epoch, &grant.member)?;
     let own = (&grant.member, grant.incarnation);
     restore::check_grant(state, own, (grant.parent, grant.start))?;
@@ -38,7 +38,7 @@ pub(super) fn check_grant(state: &ClusterState, grant: &Grant) -> Result<(), Rej
     if own.is_none_or(|own| own.timeline != grant.parent || own.end != grant.start) {
         return Err(Rejected::BadSeal {
             member: grant.member.clone(),
-            why: "the start position is not the one it sealed at".to_owned(),
+            why: "the grant's start position differs from the sealed position".to_owned(),
         });
     }
     check_first_rule(state, grant)?;
@@ -55,43 +55,43 @@ pub(super) fn check_grant(state: &ClusterState, grant: &Grant) -> Result<(), Rej
 }
 
 fn check_seal(state: &ClusterState, grant: &Grant, seal: &SealReport) -> Result<(), Rejected> {
-    let refuse = |why: &str| {
+    let refuse = |reason: &str| {
         Err(Rejected::BadSeal {
             member: seal.member.clone(),
-            why: why.to_owned(),
+            why: reason.to_owned(),
         })
     };
     if seal.target != grant.epoch {
-        return refuse("it was given for another epoch");
+        return refuse("it is for another epoch");
     }
     let member = state.members.get(&seal.member);
     if member.and_then(|member| member.incarnation) != Some(seal.incarnation) {
-        return refuse("its data directory is another life now");
+        return refuse("the data directory has been replaced or rewound");
     }
-    let place = (seal.timeline, seal.end);
-    if state.ledger.position(place.0, place.1).is_none() {
-        return refuse("its timeline is in no ledger");
+    let position = (seal.timeline, seal.end);
+    if state.ledger.position(position.0, position.1).is_none() {
+        return refuse("its timeline is not in the ledger");
     }
-    restore::check_grant(state, (&seal.member, seal.incarnation), place)
+    restore::check_grant(state, (&seal.member, seal.incarnation), position)
 }
 
-/// The first rule names only members of Q whose WAL is on the candidate's line, and is never a
-/// silent k = 0.
+/// Checks that the first sync quorum has k > 0 and contains only sealed members whose WAL is a
+/// prefix of the candidate's.
 fn check_first_rule(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
-    let rule = &grant.first_rule;
-    if rule.k == 0 {
+    let quorum = &grant.first_rule;
+    if quorum.k == 0 {
         return Err(Rejected::BadRule(
-            "a Grant does not degrade: its first rule asks for at least one".to_owned(),
+            "the first synchronous quorum of an epoch must require at least one standby".to_owned(),
         ));
     }
-    for name in rule.set.keys() {
-        let is_proven = grant.sealed.iter().any(|seal| {
+    for name in quorum.set.keys() {
+        let is_verified = grant.sealed.iter().any(|seal| {
             let end = (seal.timeline, seal.end);
             seal.member == *name && is_on_line(&state.ledger, end, (grant.parent, grant.start))
         });
-        if !is_proven {
+        if !is_verified {
             return Err(Rejected::BadRule(format!(
-                "{name} has not sealed on the line of {}",
+                "{name} is not sealed, or its WAL is not a prefix of the WAL of {}",
                 grant.member
             )));
         }
@@ -114,7 +114,7 @@ fn check_best(state: &ClusterState, grant: &Grant) -> Result<(), Rejected> {
     }
 }
 
-/// An operator asked for this failover by name, and accepted the loss.
+/// Whether an operator forced a failover to this member and so accepted data loss.
 fn is_forced(state: &ClusterState, member: &MemberName) -> bool {
     state.requests.values().any(|request| {
         request.is_open()
@@ -125,24 +125,24 @@ fn is_forced(state: &ClusterState, member: &MemberName) -> bool {
 
 fn check_new_rule(
     state: &ClusterState,
-    rule: &Rule,
+    quorum: &Rule,
     epoch: Epoch,
     primary: &MemberName,
 ) -> Result<(), Rejected> {
-    let due = RuleId(state.last_rule.0 + 1);
-    if rule.id != due {
+    let expected = RuleId(state.last_rule.0 + 1);
+    if quorum.id != expected {
         return Err(Rejected::BadRule(format!(
-            "rule {} was given, {due} is due",
-            rule.id
+            "invalid synchronous quorum id {} (expected {expected})",
+            quorum.id
         )));
     }
-    if rule.epoch != epoch {
+    if quorum.epoch != epoch {
         return Err(Rejected::BadRule(format!(
-            "the rule belongs to epoch {}",
-            rule.epoch
+            "the synchronous quorum belongs to epoch {}",
+            quorum.epoch
         )));
     }
-    for (name, incarnation) in &rule.set {
+    for (name, incarnation) in &quorum.set {
         let member = state
             .members
             .get(name)
@@ -153,93 +153,94 @@ fn check_new_rule(
             });
         }
     }
-    if rule.set.contains_key(primary) {
+    if quorum.set.contains_key(primary) {
         return Err(Rejected::BadRule(format!(
-            "{primary} is the primary and confirms nothing"
+            "{primary} is the primary and cannot be a synchronous standby"
         )));
     }
-    if rule.k == 0 && !rule.set.is_empty() {
+    if quorum.k == 0 && !quorum.set.is_empty() {
         return Err(Rejected::BadRule(
-            "a rule of nobody names nobody".to_owned(),
+            "a synchronous quorum with k = 0 must have no members".to_owned(),
         ));
     }
     let k_min = state.settings.k_min;
-    if state.settings.mode == Mode::Strict && rule.k < k_min {
-        return Err(Rejected::BelowMinimum { k: rule.k, k_min });
+    if state.settings.mode == Mode::Strict && quorum.k < k_min {
+        return Err(Rejected::BelowMinimum { k: quorum.k, k_min });
     }
     Ok(())
 }
 
-/// Live grows; nothing is removed.
-pub(super) fn propose(state: &mut ClusterState, at: At, rule: &Rule) -> Result<Applied, Rejected> {
-    let reign = reign_mut(state, rule.epoch)?;
-    needs_granted(reign)?;
-    let holder = reign.holder.clone();
-    check_new_rule(state, rule, rule.epoch, &holder)?;
-    if u64::from(rule.k) > rule.set.len() as u64 {
+/// Adds a live sync quorum without removing any.
+pub(in crate::change) fn propose(state: &mut ClusterState, at: At, quorum: &Rule) -> Result<Applied, Rejected> {
+    let epoch_state = reign_mut(state, quorum.epoch)?;
+    needs_granted(epoch_state)?;
+    let holder = epoch_state.holder.clone();
+    check_new_rule(state, quorum, quorum.epoch, &holder)?;
+    if u64::from(quorum.k) > quorum.set.len() as u64 {
         return Err(Rejected::BadRule(format!(
-            "{} of {} members could never confirm",
-            rule.k,
-            rule.set.len()
+            "a synchronous quorum of {} cannot be met by {} members",
+            quorum.k,
+            quorum.set.len()
         )));
     }
-    let open = proposals(state, rule.epoch).len();
+    let open = proposals(state, quorum.epoch).len();
     if open >= MOST_PROPOSALS {
         return Err(Rejected::TooManyProposals(open));
     }
-    state.last_rule = rule.id;
-    state.live_rules.push(rule.clone());
-    note(state, at, "rule-proposed", Some(&holder), rule.to_string());
+    state.last_rule = quorum.id;
+    state.live_rules.push(quorum.clone());
+    note(state, at, "rule-proposed", Some(&holder), quorum.to_string());
     Ok(Applied::Changed)
 }
 
-/// The live rules of the epoch that are proposals: all but its first (from the Grant, or activated).
+/// The ids of the epoch's open proposals: all its live quorums except the first, which came from
+/// the grant or was activated.
 fn proposals(state: &ClusterState, epoch: Epoch) -> Vec<RuleId> {
-    let of_epoch = state.live_rules.iter().filter(|rule| rule.epoch == epoch);
-    of_epoch.skip(1).map(|rule| rule.id).collect()
+    let of_epoch = state.live_rules.iter().filter(|quorum| quorum.epoch == epoch);
+    of_epoch.skip(1).map(|quorum| quorum.id).collect()
 }
 
-/// Live shrinks here: everything older than the activated rule is forgotten.
-pub(super) fn activate(
+/// Activates a sync quorum and removes all older ones.
+pub(in crate::change) fn activate(
     state: &mut ClusterState,
     at: At,
     epoch: Epoch,
-    rule: RuleId,
+    quorum_id: RuleId,
     position: Lsn,
     by: &BTreeMap<MemberName, Incarnation>,
 ) -> Result<Applied, Rejected> {
-    let reign = reign_mut(state, epoch)?;
-    needs_granted(reign)?;
-    let Some(fork) = reign.fork else {
+    let epoch_state = reign_mut(state, epoch)?;
+    needs_granted(epoch_state)?;
+    let Some(fork) = epoch_state.fork else {
         return Err(Rejected::WrongMoment(format!(
             "epoch {epoch} is not promoted yet"
         )));
     };
     if position < fork {
         return Err(Rejected::BadRule(format!(
-            "{position} lies before the fork {fork}"
+            "LSN {position} precedes the timeline fork at {fork}"
         )));
     }
-    let was_open = reign.is_activated;
-    let holder = reign.holder.clone();
-    let is_it = |live: &&Rule| live.id == rule && live.epoch == epoch;
-    let Some(live) = state.live_rules.iter().find(is_it).cloned() else {
+    let was_activated = epoch_state.is_activated;
+    let holder = epoch_state.holder.clone();
+    let is_target = |live: &&Rule| live.id == quorum_id && live.epoch == epoch;
+    let Some(live) = state.live_rules.iter().find(is_target).cloned() else {
         return Err(Rejected::BadRule(format!(
-            "rule {rule} is not live in epoch {epoch}"
+            "synchronous quorum {quorum_id} is not live in epoch {epoch}"
         )));
     };
     check_confirmed(&live, by)?;
-    if let Some(reign) = &mut state.reign {
-        reign.is_activated = true;
+    if let Some(epoch_state) = &mut state.reign {
+        epoch_state.is_activated = true;
     }
     restore::opened(state);
     let before = state.live_rules.len();
-    state.live_rules.retain(|live| live.id >= rule);
-    let is_changed = !was_open || state.live_rules.len() != before;
-    if !was_open {
-        // Of a rule of nobody as logs that were stored long ago have it.
+    state.live_rules.retain(|live| live.id >= quorum_id);
+    let is_changed = !was_activated || state.live_rules.len() != before;
+    if !was_activated {
+        // For k = 0, keep the text that older versions produced from the same log entries.
         let text = match live.k {
-            0 => format!("rule {rule}"),
+            0 => format!("rule {quorum_id}"),
             _ => format!("{live}; {}", live.worth()),
         };
         note(state, at, "activated", Some(&holder), text);
@@ -250,109 +251,109 @@ pub(super) fn activate(
     Ok(changed(is_changed))
 }
 
-fn check_confirmed(rule: &Rule, by: &BTreeMap<MemberName, Incarnation>) -> Result<(), Rejected> {
-    let have = rule
+fn check_confirmed(quorum: &Rule, by: &BTreeMap<MemberName, Incarnation>) -> Result<(), Rejected> {
+    let have = quorum
         .set
         .iter()
-        .filter(|(name, life)| by.get(*name) == Some(*life))
+        .filter(|(name, incarnation)| by.get(*name) == Some(*incarnation))
         .count();
-    if (have as u64) < u64::from(rule.k) {
+    if (have as u64) < u64::from(quorum.k) {
         return Err(Rejected::NotConfirmed {
-            rule: rule.id,
-            needed: rule.k,
+            rule: quorum.id,
+            needed: quorum.k,
             have: u32::try_from(have).unwrap_or(u32::MAX),
         });
     }
     Ok(())
 }
 
-/// The primary has made the rule's id unusable for its PostgreSQL before it asked.
-pub(super) fn withdraw(
+/// Withdraws a proposal. The primary has already made its id unusable for the running postmaster.
+pub(in crate::change) fn withdraw(
     state: &mut ClusterState,
     at: At,
     epoch: Epoch,
-    rule: RuleId,
+    quorum_id: RuleId,
 ) -> Result<Applied, Rejected> {
-    let reign = reign_mut(state, epoch)?;
-    needs_granted(reign)?;
-    let holder = reign.holder.clone();
-    let is_live = state.live_rules.iter().any(|live| live.id == rule);
-    if !is_live && rule <= state.last_rule {
+    let epoch_state = reign_mut(state, epoch)?;
+    needs_granted(epoch_state)?;
+    let holder = epoch_state.holder.clone();
+    let is_live = state.live_rules.iter().any(|live| live.id == quorum_id);
+    if !is_live && quorum_id <= state.last_rule {
         return Ok(Applied::Unchanged);
     }
-    if !proposals(state, epoch).contains(&rule) {
-        return Err(Rejected::NotAProposal(rule));
+    if !proposals(state, epoch).contains(&quorum_id) {
+        return Err(Rejected::NotAProposal(quorum_id));
     }
-    state.live_rules.retain(|live| live.id != rule);
+    state.live_rules.retain(|live| live.id != quorum_id);
     note(
         state,
         at,
         "rule-withdrawn",
         Some(&holder),
-        format!("rule {rule}"),
+        format!("rule {quorum_id}"),
     );
     Ok(Applied::Changed)
 }
 
-/// Between two reigns only: under a primary a standby follows that.
-pub(super) fn fast_forward(
+/// Valid only while no epoch is granted. Otherwise a standby simply follows the primary.
+pub(in crate::change) fn fast_forward(
     state: &mut ClusterState,
     at: At,
-    wanted: &FastForward,
+    request: &FastForward,
 ) -> Result<Applied, Rejected> {
-    let due = state.epoch().next();
-    if wanted.target != due {
+    let expected = state.epoch().next();
+    if request.target != expected {
         return Err(Rejected::WrongEpoch {
-            given: wanted.target,
-            due,
+            given: request.target,
+            due: expected,
         });
     }
-    if let Some(reign) = state.granted() {
+    if let Some(epoch_state) = state.granted() {
         return Err(Rejected::WrongMoment(format!(
-            "epoch {} is granted",
-            reign.epoch
+            "epoch {} is still granted",
+            epoch_state.epoch
         )));
     }
     let member = state
         .members
-        .get(&wanted.member)
-        .ok_or_else(|| Rejected::UnknownMember(wanted.member.clone()))?;
-    if member.incarnation != Some(wanted.incarnation) {
+        .get(&request.member)
+        .ok_or_else(|| Rejected::UnknownMember(request.member.clone()))?;
+    if member.incarnation != Some(request.incarnation) {
         return Err(Rejected::WrongIncarnation {
-            member: wanted.member.clone(),
+            member: request.member.clone(),
         });
     }
-    if !state.members.contains_key(&wanted.from) || wanted.from == wanted.member {
-        return Err(Rejected::UnknownMember(wanted.from.clone()));
+    if !state.members.contains_key(&request.from) || request.from == request.member {
+        return Err(Rejected::UnknownMember(request.from.clone()));
     }
-    if state.fast_forward.as_ref() == Some(wanted) {
+    if state.fast_forward.as_ref() == Some(request) {
         return Ok(Applied::Unchanged);
     }
-    state.fast_forward = Some(wanted.clone());
-    let text = format!("from {} to {}", wanted.from, wanted.until);
-    note(state, at, "fast-forward", Some(&wanted.member), text);
+    state.fast_forward = Some(request.clone());
+    let text = format!("from {} to {}", request.from, request.until);
+    note(state, at, "fast-forward", Some(&request.member), text);
     Ok(Applied::Changed)
 }
 
-/// Settings only: the rules follow, one change at a time, by the leader's decisions.
-pub(super) fn set_durability(
+/// Changes only the settings. The leader then adjusts the sync quorum, one change at a time.
+pub(in crate::change) fn set_durability(
     state: &mut ClusterState,
     at: At,
-    wanted: &Durability,
+    durability: &Durability,
 ) -> Result<Applied, Rejected> {
-    let problems = wanted.problems_among(&state.kinds());
+    let problems = durability.problems_among(&state.kinds());
     if !problems.is_empty() {
         return Err(Rejected::BadSettings(problems));
     }
-    if state.settings.durability() == *wanted {
+    if state.settings.durability() == *durability {
         return Ok(Applied::Unchanged);
     }
-    state.settings.set_durability(wanted.clone());
+    state.settings.set_durability(durability.clone());
     let text = format!(
         "mode {}, k = {}, k_min = {}",
-        wanted.mode.word(),
-        wanted.k,
-        wanted.k_min
+        durability.mode.word(),
+        durability.k,
+        durability.k_min
     );
     note(state, at, "settings", None, text);
     Ok(Applied::Changed)

@@ -1,5 +1,7 @@
-//! Commands about what is to be done at a time. When it is due it becomes a request like any other, or is
-//! dropped with the reason in the history: never done late, and never in silence.
+//! Commands for scheduled switchovers and restarts.
+//!
+//! When a schedule is due, it either becomes an ordinary request or is dropped with the reason
+//! recorded in the history. It never runs late.
 
 use crate::model::schedule::{Due, Schedule, Slot, Work};
 use crate::model::{ClusterState, RequestId};
@@ -7,11 +9,11 @@ use crate::model::{ClusterState, RequestId};
 use super::apply::{self, Applied, At, note};
 use super::command::{Rejected, Scheduling};
 
-/// It is recorded.
-pub(super) fn schedule(
+/// Records a schedule.
+pub(in crate::change) fn schedule(
     state: &mut ClusterState,
     at: At,
-    wanted: &Scheduling,
+    spec: &Scheduling,
 ) -> Result<Applied, Rejected> {
     let Scheduling {
         id,
@@ -19,14 +21,14 @@ pub(super) fn schedule(
         due,
         replaces,
         by,
-    } = wanted;
-    if let Some(known) = state.schedules.iter().find(|it| it.id == *id) {
+    } = spec;
+    if let Some(known) = state.schedules.iter().find(|existing| existing.id == *id) {
         return match known.work == *work && known.due == *due {
             true => Ok(Applied::Unchanged),
-            false => Err(Rejected::Refused(format!("schedule {id} was another one"))),
+            false => Err(Rejected::Refused(format!("schedule id {id} is already used by a different schedule"))),
         };
     }
-    // It has become a request, and this is the question of a moment ago once more.
+    // This is a retry of a schedule that has already become a request.
     if state.requests.contains_key(id) {
         return Ok(Applied::Unchanged);
     }
@@ -40,7 +42,7 @@ pub(super) fn schedule(
         && from == to
     {
         return Err(Rejected::Refused(format!(
-            "a switchover from {from} to itself is none"
+            "cannot switch over from {from} to itself"
         )));
     }
     if state.pause.is_some() {
@@ -49,10 +51,10 @@ pub(super) fn schedule(
         ));
     }
     let slot = work.slot();
-    let known = state.schedules.iter().position(|it| it.work.slot() == slot);
+    let known = state.schedules.iter().position(|existing| existing.work.slot() == slot);
     let mut instead = String::new();
-    if let Some(place) = known {
-        let known = &state.schedules[place];
+    if let Some(index) = known {
+        let known = &state.schedules[index];
         if !replaces {
             return Err(Rejected::Scheduled {
                 what: known.work.to_string(),
@@ -60,7 +62,7 @@ pub(super) fn schedule(
             });
         }
         instead = format!(", instead of {} at {}", known.work, known.due.text);
-        state.schedules.remove(place);
+        state.schedules.remove(index);
     }
     state.schedules.push(Schedule {
         id: id.clone(),
@@ -85,8 +87,8 @@ fn member_of(work: &Work) -> Option<&crate::model::MemberName> {
     }
 }
 
-/// An operator takes it back.
-pub(super) fn unschedule(
+/// Cancels a schedule at an operator's request.
+pub(in crate::change) fn unschedule(
     state: &mut ClusterState,
     at: At,
     slot: &Slot,
@@ -95,53 +97,53 @@ pub(super) fn unschedule(
     let known = state
         .schedules
         .iter()
-        .position(|it| it.work.slot() == *slot);
-    let Some(place) = known else {
+        .position(|existing| existing.work.slot() == *slot);
+    let Some(index) = known else {
         return Err(Rejected::NotScheduled(match slot {
             Slot::Switchover => "no switchover is scheduled".to_owned(),
             Slot::Restart(member) => format!("no restart of {member} is scheduled"),
         }));
     };
-    let Schedule { work, due, .. } = state.schedules.remove(place);
+    let Schedule { work, due, .. } = state.schedules.remove(index);
     let text = format!("{work} at {}, by {by}", due.text);
     note(state, at, "unscheduled", member_of(&work), text);
     Ok(Applied::Changed)
 }
 
-/// The leader gives it up.
-pub(super) fn drop(
+/// Drops a schedule at the leader's request.
+pub(in crate::change) fn drop(
     state: &mut ClusterState,
     at: At,
     id: &RequestId,
-    why: &str,
+    reason: &str,
 ) -> Result<Applied, Rejected> {
-    let Some(place) = state.schedules.iter().position(|it| it.id == *id) else {
+    let Some(index) = state.schedules.iter().position(|existing| existing.id == *id) else {
         return Ok(Applied::Unchanged);
     };
-    let schedule = state.schedules.remove(place);
-    dropped(state, at, &schedule, why);
+    let schedule = state.schedules.remove(index);
+    dropped(state, at, &schedule, reason);
     Ok(Applied::Changed)
 }
 
-fn dropped(state: &mut ClusterState, at: At, schedule: &Schedule, why: &str) {
+fn dropped(state: &mut ClusterState, at: At, schedule: &Schedule, reason: &str) {
     let Schedule { work, due, .. } = schedule;
-    let text = format!("{work} at {}: {why}", due.text);
+    let text = format!("{work} at {}: {reason}", due.text);
     note(state, at, "schedule-dropped", member_of(work), text);
 }
 
-/// It is due: a request is made of it, unless what refuses one by hand refuses it too.
-pub(super) fn begin(state: &mut ClusterState, at: At, id: &RequestId) -> Result<Applied, Rejected> {
-    let Some(place) = state.schedules.iter().position(|it| it.id == *id) else {
+/// Turns a due schedule into a request, unless the same request would be rejected if made manually.
+pub(in crate::change) fn begin(state: &mut ClusterState, at: At, id: &RequestId) -> Result<Applied, Rejected> {
+    let Some(index) = state.schedules.iter().position(|existing| existing.id == *id) else {
         return Ok(Applied::Unchanged);
     };
-    let schedule = state.schedules.remove(place);
+    let schedule = state.schedules.remove(index);
     let kind = schedule.work.kind();
-    let refused = other_primary(state, &schedule.work).or_else(|| {
+    let rejection = other_primary(state, &schedule.work).or_else(|| {
         let checked = apply::check_request(state, &kind);
-        checked.err().map(|why| why.to_string())
+        checked.err().map(|reason| reason.to_string())
     });
-    match refused {
-        Some(why) => dropped(state, at, &schedule, &why),
+    match rejection {
+        Some(reason) => dropped(state, at, &schedule, &reason),
         None => {
             let Schedule {
                 id,
@@ -157,7 +159,7 @@ pub(super) fn begin(state: &mut ClusterState, at: At, id: &RequestId) -> Result<
     Ok(Applied::Changed)
 }
 
-/// The switchover was to be away from somebody who is not the primary now.
+/// Why a switchover must be dropped, if its `from` member is no longer the primary.
 fn other_primary(state: &ClusterState, work: &Work) -> Option<String> {
     let Work::Switchover {
         from: Some(from), ..
@@ -165,7 +167,7 @@ fn other_primary(state: &ClusterState, work: &Work) -> Option<String> {
     else {
         return None;
     };
-    let holder = state.granted().map(|reign| &reign.holder);
+    let holder = state.granted().map(|epoch_state| &epoch_state.holder);
     match holder {
         Some(holder) if holder == from => None,
         Some(holder) => Some(format!("{from} is not the primary now, {holder} is")),

@@ -1,5 +1,7 @@
-//! Commands about settings. The rules, the timers and the members follow by themselves; here only
-//! the document changes, as a whole or not at all, and who and why is recorded.
+//! Commands that change settings.
+//!
+//! A change is atomic and is recorded with its actor and reason. Sync quorums, timers and members
+//! adapt to the new settings separately.
 
 use crate::model::lease::Preset;
 use crate::model::state::{REVISIONS_KEPT, SettingsRevision};
@@ -9,13 +11,13 @@ use super::apply::{Applied, At, note};
 use super::command::Rejected;
 use super::standby_cluster;
 
-/// Why another preset must wait: the lease of the one before may still be out.
+/// The preset cannot change while a lease of the previous length may be outstanding.
 const NOT_SETTLED: &str =
-    "an earlier change of the lease is not settled yet; try again in a moment";
+    "the previous lease change is still taking effect; try again in a few seconds";
 
-/// Only what is named changes; every problem is told at once. `expected` is the revision that the one
-/// who asks has seen; another one since then refuses the change.
-pub(super) fn change(
+/// Applies a change, or reports all its problems. The change is rejected if `expected` is not the
+/// current revision.
+pub(in crate::change) fn change(
     state: &mut ClusterState,
     at: At,
     change: &SettingsChange,
@@ -37,15 +39,15 @@ pub(super) fn change(
         return Err(Rejected::BadSettings(problems));
     }
     let before = state.settings.times().lease;
-    let done = put_in_force(state, at, next, by);
-    if done == Applied::Changed && is_other_preset {
+    let applied = put_in_force(state, at, next, by);
+    if applied == Applied::Changed && is_other_preset {
         state.previous_lease = Some(before);
     }
-    Ok(done)
+    Ok(applied)
 }
 
-/// Other settings, looked at already; what differs is told.
-pub(super) fn put_in_force(state: &mut ClusterState, at: At, next: Settings, by: &str) -> Applied {
+/// Stores validated settings and records the differences.
+pub(in crate::change) fn put_in_force(state: &mut ClusterState, at: At, next: Settings, by: &str) -> Applied {
     let differences = state.settings.differences(&next);
     if differences.is_empty() {
         return Applied::Unchanged;
@@ -69,13 +71,13 @@ pub(super) fn put_in_force(state: &mut ClusterState, at: At, next: Settings, by:
         changes: differences,
         settings: state.settings.clone(),
     });
-    let over = state.settings_log.len().saturating_sub(REVISIONS_KEPT);
-    state.settings_log.drain(..over);
+    let excess = state.settings_log.len().saturating_sub(REVISIONS_KEPT);
+    state.settings_log.drain(..excess);
     Applied::Changed
 }
 
-/// Version 0.1.0's way to change the preset alone; its log is read for ever.
-pub(super) fn set_preset(
+/// Changes only the preset. Version 0.1.0 wrote this command, so it must stay supported.
+pub(in crate::change) fn set_preset(
     state: &mut ClusterState,
     at: At,
     preset: Preset,

@@ -1,5 +1,7 @@
-//! Commands about snapshots: one at a time, void when another epoch began, and what a cluster that was
-//! restored from one takes over.
+//! Commands for cluster snapshots, and for bootstrapping a cluster from one.
+//!
+//! Only one snapshot is taken at a time, and it is invalid if a new epoch begins before it
+//! completes.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +13,28 @@ use crate::model::{ClusterState, MemberKind, MemberName, Settings};
 use super::apply::{Applied, At, changed, note};
 use super::command::{Rejected, SnapshotWish};
 
-/// One begins; who takes it is named.
-pub(super) fn begin(
+/// Starts a snapshot on the named member.
+pub(in crate::change) fn begin(
     state: &mut ClusterState,
     at: At,
     id: &SnapshotId,
-    wish: &SnapshotWish,
+    spec: &SnapshotWish,
 ) -> Result<Applied, Rejected> {
     let SnapshotWish {
         taker,
         recipients,
         by,
-    } = wish;
-    if let Some(known) = state.snapshots.get(id) {
-        return match known.taker == *taker && known.recipients == *recipients {
+    } = spec;
+    if let Some(existing) = state.snapshots.get(id) {
+        return match existing.taker == *taker && existing.recipients == *recipients {
             true => Ok(Applied::Unchanged),
-            false => Err(Rejected::Refused(format!("snapshot {id} was another one"))),
+            false => Err(Rejected::Refused(format!("snapshot id {id} is already used by a different snapshot"))),
         };
     }
-    let open = state.snapshots.iter().find(|(_, it)| it.is_open());
+    let open = state.snapshots.iter().find(|(_, entry)| entry.is_open());
     if let Some((open, snapshot)) = open {
         return Err(Rejected::Refused(format!(
-            "snapshot {open} is being taken by {}: one at a time",
+            "snapshot {open} is being taken by {}; only one can run at a time",
             snapshot.taker
         )));
     }
@@ -45,9 +47,9 @@ pub(super) fn begin(
             "{taker} is a witness: it has no PostgreSQL"
         )));
     }
-    if state.granted().is_none_or(|reign| reign.fork.is_none()) {
+    if state.granted().is_none_or(|epoch_state| epoch_state.fork.is_none()) {
         return Err(Rejected::WrongMoment(
-            "there is no primary: what a snapshot would hold is not settled".to_owned(),
+            "cannot take a snapshot: there is no primary".to_owned(),
         ));
     }
     let snapshot = Snapshot {
@@ -67,11 +69,11 @@ pub(super) fn begin(
     Ok(Applied::Changed)
 }
 
-/// The oldest go; an open one stays, and there is one at most.
+/// Removes the oldest finished snapshots. The one in progress, if any, is kept.
 fn forget(state: &mut ClusterState) {
     while state.snapshots.len() > SNAPSHOTS_REMEMBERED {
-        let ended = state.snapshots.iter().filter(|(_, it)| !it.is_open());
-        let oldest = ended.min_by_key(|(_, it)| it.index);
+        let ended = state.snapshots.iter().filter(|(_, entry)| !entry.is_open());
+        let oldest = ended.min_by_key(|(_, entry)| entry.index);
         match oldest.map(|(id, _)| id.clone()) {
             Some(id) => state.snapshots.remove(&id),
             None => break,
@@ -83,15 +85,15 @@ fn open<'a>(state: &'a mut ClusterState, id: &SnapshotId) -> Result<&'a mut Snap
     match state.snapshots.get_mut(id) {
         Some(snapshot) if snapshot.is_open() => Ok(snapshot),
         Some(snapshot) => Err(Rejected::Refused(format!(
-            "snapshot {id} is {} already",
+            "snapshot {id} is already {}",
             snapshot.status().0.word()
         ))),
         None => Err(Rejected::Refused(format!("there is no snapshot {id}"))),
     }
 }
 
-/// A member adds how it is.
-pub(super) fn describe(
+/// Adds a member's part to the snapshot.
+pub(in crate::change) fn describe(
     state: &mut ClusterState,
     id: &SnapshotId,
     member: &MemberName,
@@ -105,9 +107,9 @@ pub(super) fn describe(
     Ok(changed(before.as_ref() != Some(part)))
 }
 
-/// Its file is there. An older file of the same member beyond those kept is given up by this, and only by
-/// this: the newer one is proven.
-pub(super) fn complete(
+/// Records the completed file. The member's older files beyond the retention limit expire only
+/// here, once the new file is verified.
+pub(in crate::change) fn complete(
     state: &mut ClusterState,
     at: At,
     id: &SnapshotId,
@@ -115,20 +117,20 @@ pub(super) fn complete(
     file: &SnapshotFile,
 ) -> Result<Applied, Rejected> {
     let epoch = state.epoch();
-    if let Some(known) = state.snapshots.get(id)
-        && known.file() == Some(file)
+    if let Some(existing) = state.snapshots.get(id)
+        && existing.file() == Some(file)
     {
         return Ok(Applied::Unchanged);
     }
     let snapshot = open(state, id)?;
     if snapshot.taker != *member {
         return Err(Rejected::Refused(format!(
-            "{} takes snapshot {id}, not {member}",
+            "snapshot {id} is being taken by {}, not {member}",
             snapshot.taker
         )));
     }
     if snapshot.epoch != epoch {
-        // A copy that was made across a failover is of two histories [hazards K10].
+        // A backup taken across a failover may mix two histories.
         return Err(Rejected::WrongEpoch {
             given: snapshot.epoch,
             due: epoch,
@@ -145,9 +147,9 @@ pub(super) fn complete(
     let mut kept: Vec<&mut Snapshot> = state
         .snapshots
         .values_mut()
-        .filter(|it| it.taker == taker && it.file().is_some())
+        .filter(|entry| entry.taker == taker && entry.file().is_some())
         .collect();
-    kept.sort_by_key(|it| std::cmp::Reverse(it.index));
+    kept.sort_by_key(|entry| std::cmp::Reverse(entry.index));
     for old in kept.into_iter().skip(FILES_KEPT) {
         old.stage = Stage::Gone {
             why: format!("{taker} keeps the files of its newest {FILES_KEPT} snapshots"),
@@ -158,46 +160,46 @@ pub(super) fn complete(
     Ok(Applied::Changed)
 }
 
-/// It is given up. Said by a member that has not seen its completion yet, it changes nothing.
-pub(super) fn fail(
+/// Aborts a snapshot. This has no effect if the snapshot has already completed.
+pub(in crate::change) fn fail(
     state: &mut ClusterState,
     at: At,
     id: &SnapshotId,
-    why: &str,
+    reason: &str,
 ) -> Result<Applied, Rejected> {
     let snapshot = open(state, id)?;
     snapshot.stage = Stage::Failed {
-        why: why.to_owned(),
+        why: reason.to_owned(),
     };
     let taker = snapshot.taker.clone();
-    let text = format!("{id}: {why}");
+    let text = format!("{id}: {reason}");
     note(state, at, "snapshot-failed", Some(&taker), text);
     Ok(Applied::Changed)
 }
 
-/// Its file is gone.
-pub(super) fn lose(
+/// Records that a snapshot's file no longer exists.
+pub(in crate::change) fn lose(
     state: &mut ClusterState,
     at: At,
     id: &SnapshotId,
-    why: &str,
+    reason: &str,
 ) -> Result<Applied, Rejected> {
     let found = state.snapshots.get_mut(id);
     let Some(snapshot) = found.filter(|snapshot| snapshot.file().is_some()) else {
         return Err(Rejected::Refused(format!("snapshot {id} has no file")));
     };
     snapshot.stage = Stage::Gone {
-        why: why.to_owned(),
+        why: reason.to_owned(),
     };
     let taker = snapshot.taker.clone();
-    let text = format!("{id}: {why}");
+    let text = format!("{id}: {reason}");
     note(state, at, "snapshot-missing", Some(&taker), text);
     Ok(Applied::Changed)
 }
 
-/// The data that `member` brings is of a snapshot: its settings come back, as far as they fit the members
-/// there are now, and where it came from is kept. Before the data becomes the cluster's, and never after.
-pub(super) fn restored(
+/// Records that `member` supplies data restored from a snapshot, and adopts the snapshot's settings
+/// if they are valid for the current members. Allowed only before the cluster is initialized.
+pub(in crate::change) fn restored(
     state: &mut ClusterState,
     at: At,
     member: &MemberName,
@@ -209,23 +211,23 @@ pub(super) fn restored(
     }
     if state.system_identifier.is_some() || state.origin.is_some() || state.reign.is_some() {
         return Err(Rejected::WrongMoment(
-            "the cluster has data already".to_owned(),
+            "the cluster is already initialized".to_owned(),
         ));
     }
     if state.initializer.as_ref() != Some(member) {
         return Err(Rejected::WrongMoment(format!(
-            "{member} was not told to bring the data"
+            "{member} was not chosen to initialize the cluster"
         )));
     }
     let mut next = settings.clone();
     next.zones
         .retain(|name, _| state.members.contains_key(name));
     next.members
-        .retain(|name, _| state.databases().any(|(known, _)| known == name));
-    // Its data is here already.
+        .retain(|name, _| state.databases().any(|(existing, _)| existing == name));
+    // The data is already local, so the new cluster does not follow a remote primary.
     next.standby_cluster = None;
     let problems = next.problems_among(&state.kinds());
-    let told = match problems.as_slice() {
+    let summary = match problems.as_slice() {
         [] => {
             if next.preset != state.settings.preset {
                 state.previous_lease = Some(state.longest_lease());
@@ -240,7 +242,7 @@ pub(super) fn restored(
     };
     state.origin = Some(origin.clone());
     let text = format!(
-        "from snapshot {} of cluster {}; {told}",
+        "from snapshot {} of cluster {}; {summary}",
         origin.snapshot, origin.cluster
     );
     note(state, at, "restored", Some(member), text);

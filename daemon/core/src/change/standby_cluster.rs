@@ -1,34 +1,34 @@
-//! Commands about a standby cluster: who streams from the other one, and what the ledger begins with afterwards.
+//! Commands for standby clusters: choosing the standby leader and resetting the timeline ledger.
 
 use crate::model::{ClusterState, Ledger, MemberName, TimelineId};
 
 use super::apply::{Applied, At, note, with_a_server};
 use super::command::Rejected;
 
-/// Another member streams from the other cluster's primary for all.
-pub(super) fn lead(
+/// Makes `member` the standby leader, which streams from the remote primary.
+pub(in crate::change) fn lead(
     state: &mut ClusterState,
     at: At,
     member: &MemberName,
-    why: &str,
+    reason: &str,
 ) -> Result<Applied, Rejected> {
     with_a_server(state, member)?;
     if state.settings.standby_cluster.is_none() {
         return Err(Rejected::WrongMoment(
-            "this is no standby cluster".to_owned(),
+            "this is not a standby cluster".to_owned(),
         ));
     }
     if state.standby_leader.as_ref() == Some(member) {
         return Ok(Applied::Unchanged);
     }
     state.standby_leader = Some(member.clone());
-    note(state, at, "standby-leader", Some(member), why.to_owned());
+    note(state, at, "standby-leader", Some(member), reason.to_owned());
     Ok(Applied::Changed)
 }
 
-/// All data comes from the other cluster now, or is the first there is, and is on this timeline: what this one's own primaries
-/// had begun, and who had confirmed to them, says nothing any more.
-pub(super) fn begin_on(
+/// Resets the ledger to `timeline`, for data that comes from the remote cluster or is the initial
+/// data directory. This cluster's earlier timelines and sync quorums no longer apply.
+pub(in crate::change) fn begin_on(
     state: &mut ClusterState,
     at: At,
     timeline: TimelineId,
@@ -36,17 +36,17 @@ pub(super) fn begin_on(
     let is_foreign = state.standby_leader.is_some();
     if !is_foreign && !state.begins() || state.granted().is_some() {
         return Err(Rejected::WrongMoment(
-            "the data is of this cluster's own primary".to_owned(),
+            "cannot reset the timeline ledger: the data comes from this cluster's own primary".to_owned(),
         ));
     }
-    let anew = Ledger {
+    let empty_ledger = Ledger {
         base: timeline,
         entries: Vec::new(),
     };
-    if state.ledger == anew {
+    if state.ledger == empty_ledger {
         return Ok(Applied::Unchanged);
     }
-    state.ledger = anew;
+    state.ledger = empty_ledger;
     state.live_rules.clear();
     (state.trunk, state.fast_forward) = (None, None);
     let text = match is_foreign {
@@ -57,20 +57,21 @@ pub(super) fn begin_on(
     Ok(Applied::Changed)
 }
 
-/// Why nobody is made primary here, if so.
-pub(super) fn check_own_primary(state: &ClusterState) -> Result<(), Rejected> {
+/// Checks that this cluster may have a primary, which a standby cluster may not.
+pub(in crate::change) fn check_own_primary(state: &ClusterState) -> Result<(), Rejected> {
     match &state.settings.standby_cluster {
         None => Ok(()),
         Some(remote) => Err(Rejected::Refused(format!(
-            "this is a standby cluster of {remote}: nobody here is primary (`clusterctl promote-cluster` ends that)"
+            "this is a standby cluster of {remote} and has no primary (promote it with \
+             `clusterctl promote-cluster`)"
         ))),
     }
 }
 
-/// Whether this cluster may become a standby cluster, or follow another primary, as `key: what is wrong (what would do)`.
-pub(super) fn problem(state: &ClusterState, next: &crate::model::Settings) -> Option<String> {
-    let begins = next.standby_cluster.is_some() && state.settings.standby_cluster.is_none();
-    if !begins || state.system_identifier.is_none() {
+/// Why the cluster cannot become a standby cluster now, as `key: message`.
+pub(in crate::change) fn problem(state: &ClusterState, next: &crate::model::Settings) -> Option<String> {
+    let becomes_standby = next.standby_cluster.is_some() && state.settings.standby_cluster.is_none();
+    if !becomes_standby || state.system_identifier.is_none() {
         return None;
     }
     let is_busy = state.moving_request().is_some()
@@ -78,10 +79,10 @@ pub(super) fn problem(state: &ClusterState, next: &crate::model::Settings) -> Op
             .restore
             .as_ref()
             .is_some_and(|restore| restore.is_open());
-    let why = match state.granted() {
-        None => "there is no primary that could end in order (see `clusterctl status`)",
-        Some(_) if is_busy => "a hand-over or a restore is under way (wait for its end)",
+    let reason = match state.granted() {
+        None => "there is no primary to demote cleanly (see `clusterctl status`)",
+        Some(_) if is_busy => "a switchover, failover or restore is in progress (wait for it to finish)",
         Some(_) => return None,
     };
-    Some(format!("standby_cluster: {why}"))
+    Some(format!("standby_cluster: {reason}"))
 }

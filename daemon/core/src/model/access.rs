@@ -1,8 +1,9 @@
-//! Who may connect: lines of `pg_hba.conf` and `pg_ident.conf` in the settings, of every member and of a role.
+//! `pg_hba.conf` and `pg_ident.conf` lines in the cluster settings, for all members or for one
+//! role.
 //!
-//! Each line has a number, which says where it stands, so that one can be put between two others and two
-//! operators do not undo each other. Only shapes are judged here; PostgreSQL itself judges the rest. Nothing
-//! here can keep the daemon or a member out: their lines stand above all others.
+//! Lines are numbered, so a line can be inserted between two others and concurrent edits do not
+//! overwrite each other. Only basic syntax is checked here; PostgreSQL validates the rest. These
+//! lines cannot lock out the daemon or another member, whose entries always come first.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,19 @@ use serde::{Deserialize, Serialize};
 
 use super::settings::Role;
 
-/// Lines by number.
+/// Configuration lines, ordered by line number.
 pub type Lines = BTreeMap<u32, String>;
 
-/// The map that lets the daemon in as superuser.
+/// The `pg_ident.conf` map through which the daemon connects as superuser.
 pub const OWN_MAP: &str = "clusterd";
 
-/// Highest number of a line, and so the most lines there are.
+/// The highest allowed line number.
 const HIGHEST: u32 = 9999;
-/// Most lines of one list. Judgement: PostgreSQL reads them one by one for every connection.
+/// Maximum number of lines per list. PostgreSQL scans them sequentially for every connection.
 const MOST: usize = 500;
-/// Longest line.
+/// Maximum line length, in bytes.
 const LONGEST: usize = 2048;
-/// What a line of `pg_hba.conf` begins with.
+/// The connection types that can start a `pg_hba.conf` line.
 const KINDS: [&str; 6] = [
     "host",
     "hostgssenc",
@@ -31,34 +32,34 @@ const KINDS: [&str; 6] = [
     "hostssl",
     "local",
 ];
-/// Options of `pg_hba.conf` that hold a secret.
+/// `pg_hba.conf` options whose value is a secret.
 const SECRETS: [&str; 2] = ["ldapbindpasswd", "radiussecrets"];
 
-/// A list of lines.
+/// Identifies a list of lines by its file and the role that it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AccessList {
-    /// `pg_hba.conf` of every member.
+    /// `pg_hba.conf` lines for every member.
     #[serde(rename = "hba")]
     Hba,
-    /// `pg_ident.conf` of every member.
+    /// `pg_ident.conf` lines for every member.
     #[serde(rename = "ident")]
     Ident,
-    /// `pg_hba.conf` of whoever is the primary, above that of every member.
+    /// `pg_hba.conf` lines for the primary, placed before the lines for every member.
     #[serde(rename = "primary.hba")]
     PrimaryHba,
-    /// `pg_ident.conf` of whoever is the primary.
+    /// `pg_ident.conf` lines for the primary.
     #[serde(rename = "primary.ident")]
     PrimaryIdent,
-    /// `pg_hba.conf` of the standbys, above that of every member.
+    /// `pg_hba.conf` lines for standbys, placed before the lines for every member.
     #[serde(rename = "standby.hba")]
     StandbyHba,
-    /// `pg_ident.conf` of the standbys.
+    /// `pg_ident.conf` lines for standbys.
     #[serde(rename = "standby.ident")]
     StandbyIdent,
 }
 
 impl AccessList {
-    /// All of them.
+    /// All lists.
     pub const ALL: [AccessList; 6] = [
         AccessList::Hba,
         AccessList::Ident,
@@ -68,7 +69,7 @@ impl AccessList {
         AccessList::StandbyIdent,
     ];
 
-    /// The beginning of its keys.
+    /// The prefix of this list's settings keys.
     pub fn word(self) -> &'static str {
         match self {
             AccessList::Hba => "hba",
@@ -80,7 +81,7 @@ impl AccessList {
         }
     }
 
-    /// Whether it is of `pg_hba.conf`.
+    /// Whether this list belongs to `pg_hba.conf`.
     pub fn is_hba(self) -> bool {
         match self {
             AccessList::Hba | AccessList::PrimaryHba | AccessList::StandbyHba => true,
@@ -88,7 +89,7 @@ impl AccessList {
         }
     }
 
-    /// The two that make the file of a server in this role, the stronger one first.
+    /// The two lists that make up the file of a server in `role`, in order of precedence.
     pub fn of(role: Role, is_hba: bool) -> [AccessList; 2] {
         match (role, is_hba) {
             (Role::Primary, true) => [AccessList::PrimaryHba, AccessList::Hba],
@@ -98,21 +99,21 @@ impl AccessList {
         }
     }
 
-    /// What is wrong with this line, with what would do.
+    /// Validates a line and returns the error message if it is invalid.
     pub fn problem(self, line: &str) -> Option<String> {
         if line.contains(['\n', '\r', '\0']) {
-            return Some("holds a line break (one line)".to_owned());
+            return Some("must be one line, without line breaks".to_owned());
         }
         if line.len() > LONGEST {
             return Some(format!("is too long (at most {LONGEST} bytes)"));
         }
         if line.trim_end().ends_with('\\') {
-            return Some("ends with a backslash, which joins the next line to it".to_owned());
+            return Some("must not end with a backslash, which would join it to the next line".to_owned());
         }
         let words = words(line);
         let first = words.first().map_or("", String::as_str);
         if first.starts_with("include") || words.iter().any(|word| word.starts_with('@')) {
-            return Some("names a file of a member, which settings do not (the names)".to_owned());
+            return Some("must not reference a file (list its entries instead)".to_owned());
         }
         if self.is_hba() {
             hba_problem(line, first)
@@ -125,22 +126,23 @@ impl AccessList {
 fn hba_problem(line: &str, first: &str) -> Option<String> {
     if !KINDS.contains(&first) {
         return Some(format!(
-            "`{first}` begins no line of pg_hba.conf ({})",
+            "invalid pg_hba.conf connection type `{first}` (expected one of {})",
             KINDS.join(", ")
         ));
     }
     let secret = SECRETS.iter().find(|name| line.contains(**name))?;
     Some(format!(
-        "{secret} is a secret, which settings never hold (postgres.hba of each member's config file)"
+        "{secret} is a secret and cannot be stored in settings (use postgres.hba in each \
+         member's config file)"
     ))
 }
 
 fn ident_problem(words: &[String]) -> Option<String> {
     let [map, _system, _user] = words else {
-        return Some("is no line of pg_ident.conf (MAP SYSTEM-USER DATABASE-USER)".to_owned());
+        return Some("invalid pg_ident.conf line (expected MAP SYSTEM-USER DATABASE-USER)".to_owned());
     };
     (map == OWN_MAP).then(|| {
-        format!("the map {OWN_MAP} lets the daemon in as superuser, and nobody else (another name)")
+        format!("map {OWN_MAP} is reserved for the daemon's superuser connection (use another name)")
     })
 }
 
@@ -167,7 +169,7 @@ fn tokens(line: &str) -> Vec<&str> {
 /// Problems that commas or quotes hide from [`AccessList::problem`]. That function cannot become
 /// stricter, because `apply` uses it on log entries that older versions accepted.
 pub(super) fn input_problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     for (list, lines) in access {
         for (number, line) in lines
             .iter()
@@ -178,19 +180,19 @@ pub(super) fn input_problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String
                 .map(|token| token.replace('"', ""))
                 .collect();
             let problem = if refers_to_file(line) {
-                Some("names a file of a member (list its entries instead)".to_owned())
+                Some("must not reference a file (list its entries instead)".to_owned())
             } else if list.is_hba() {
                 hba_problem(&tokens.join(" "), tokens.first().map_or("", String::as_str))
             } else {
                 ident_problem(&tokens)
             };
-            found.extend(problem.map(|why| format!("{}.{number}: {why}", list.word())));
+            messages.extend(problem.map(|why| format!("{}.{number}: {why}", list.word())));
         }
     }
-    found
+    messages
 }
 
-/// The words of a line, without quotes and without a comment.
+/// Splits a line at unquoted whitespace, removing quotes and any comment.
 pub fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut is_quoted, mut is_word) =
         (Vec::new(), String::new(), false, false);
@@ -215,34 +217,36 @@ pub fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// A change of one line, or of a whole list.
+/// A change to one line, or the removal of a whole list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessChange {
-    /// Which list.
+    /// The list to change.
     pub list: AccessList,
-    /// Which line; none: all of them go.
+    /// The line number, or `None` to remove all lines.
     pub number: Option<u32>,
-    /// None: it goes.
+    /// The new line, or `None` to remove it.
     pub line: Option<String>,
 }
 
 impl AccessChange {
-    /// `KEY=VALUE` as one; none when the key is not of a list.
+    /// Parses a `KEY=VALUE` assignment. Returns `None` if the key does not belong to an access
+    /// list.
     ///
     /// # Errors
-    /// What will not do, with what would.
+    ///
+    /// The line number or the line is invalid.
     pub fn read(key: &str, value: &str) -> Option<Result<AccessChange, String>> {
-        let list = |it: &AccessList| {
-            let rest = key.strip_prefix(it.word())?;
-            Some((*it, rest)).filter(|(_, rest)| rest.is_empty() || rest.starts_with('.'))
+        let split_key = |list: &AccessList| {
+            let rest = key.strip_prefix(list.word())?;
+            Some((*list, rest)).filter(|(_, rest)| rest.is_empty() || rest.starts_with('.'))
         };
-        let (list, rest) = AccessList::ALL.iter().find_map(list)?;
+        let (list, rest) = AccessList::ALL.iter().find_map(split_key)?;
         Some(Self::of(list, rest.trim_start_matches('.'), value.trim()))
     }
 
     fn of(list: AccessList, number: &str, value: &str) -> Result<AccessChange, String> {
-        let word = list.word();
+        let prefix = list.word();
         if number.is_empty() {
             return match value {
                 "" => Ok(AccessChange {
@@ -251,19 +255,19 @@ impl AccessChange {
                     line: None,
                 }),
                 _ => Err(format!(
-                    "each line has a number that says where it stands ({word}.10=…)"
+                    "missing line number (for example {prefix}.10=…)"
                 )),
             };
         }
-        let parsed = number.parse().ok().filter(|it| (1..=HIGHEST).contains(it));
+        let parsed = number.parse().ok().filter(|parsed_number| (1..=HIGHEST).contains(parsed_number));
         let Some(number) = parsed else {
             return Err(format!(
-                "`{number}` is no number of a line (1 to {HIGHEST})"
+                "invalid line number `{number}` (expected 1 to {HIGHEST})"
             ));
         };
         let line = (!value.is_empty()).then(|| value.to_owned());
         match line.as_ref().and_then(|line| list.problem(line)) {
-            Some(why) => Err(why),
+            Some(problem) => Err(problem),
             None => Ok(AccessChange {
                 list,
                 number: Some(number),
@@ -272,7 +276,7 @@ impl AccessChange {
         }
     }
 
-    /// Puts it.
+    /// Applies this change to `access`.
     pub fn put(&self, access: &mut BTreeMap<AccessList, Lines>) {
         let lines = access.entry(self.list).or_default();
         match (self.number, &self.line) {
@@ -284,31 +288,31 @@ impl AccessChange {
     }
 }
 
-/// Lines as keys and values, in their order.
+/// All lines as settings keys and values, in order.
 pub fn rows(access: &BTreeMap<AccessList, Lines>) -> Vec<(String, String)> {
     let keyed = |(list, lines): (&AccessList, &Lines)| {
-        let word = list.word();
+        let prefix = list.word();
         let lines = lines.iter();
-        let each = lines.map(|(number, line)| (format!("{word}.{number}"), line.clone()));
+        let each = lines.map(|(number, line)| (format!("{prefix}.{number}"), line.clone()));
         each.collect::<Vec<_>>()
     };
     access.iter().flat_map(keyed).collect()
 }
 
-/// What will not do.
+/// Validates all lists and returns one message per problem.
 pub(super) fn problems(access: &BTreeMap<AccessList, Lines>) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     for (list, lines) in access {
-        let word = list.word();
+        let prefix = list.word();
         if lines.len() > MOST {
-            found.push(format!("{word}: too many lines (at most {MOST})"));
+            messages.push(format!("{prefix}: too many lines (at most {MOST})"));
         }
-        found.extend(lines.iter().filter_map(|(number, line)| {
-            let why = list.problem(line)?;
-            Some(format!("{word}.{number}: {why}"))
+        messages.extend(lines.iter().filter_map(|(number, line)| {
+            let problem = list.problem(line)?;
+            Some(format!("{prefix}.{number}: {problem}"))
         }));
     }
-    found
+    messages
 }
 
 #[cfg(test)]
@@ -316,7 +320,7 @@ mod tests {
     use super::*;
 
     fn read(key: &str, value: &str) -> Result<AccessChange, String> {
-        AccessChange::read(key, value).expect("a key of a list")
+        AccessChange::read(key, value).expect("key of an access list")
     }
 
     #[test]
@@ -341,13 +345,13 @@ mod tests {
 
     #[test]
     fn what_is_refused_says_why() {
-        for (key, value, words) in [
+        for (key, value, expected) in [
             ("hba", "host all all all trust", "hba.10="),
             ("hba.0", "local all all peer", "1 to 9999"),
             ("hba.x", "local all all peer", "1 to 9999"),
             ("hba.1", "allow everybody", "hostssl"),
-            ("hba.1", "include more.conf", "names a file"),
-            ("hba.1", "local @databases all peer", "names a file"),
+            ("hba.1", "include more.conf", "reference a file"),
+            ("hba.1", "local @databases all peer", "reference a file"),
             ("hba.1", "host all all all ldap ldapbindpasswd=x", "secret"),
             (
                 "hba.1",
@@ -355,15 +359,15 @@ mod tests {
                 "one line",
             ),
             ("ident.1", "people bob", "SYSTEM-USER"),
-            ("ident.1", "clusterd bob postgres", "nobody else"),
+            ("ident.1", "clusterd bob postgres", "is reserved"),
             (
                 "primary.ident.1",
                 "\"clusterd\" bob postgres",
-                "nobody else",
+                "is reserved",
             ),
         ] {
-            let said = read(key, value).expect_err(value);
-            assert!(said.contains(words), "{value}: {said}");
+            let error = read(key, value).expect_err(value);
+            assert!(error.contains(expected), "{value}: {error}");
         }
     }
 }

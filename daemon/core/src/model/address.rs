@@ -20,6 +20,7 @@ impl Address {
     /// Combines a host and a port. An IPv6 host may be given with or without brackets.
     ///
     /// # Errors
+    ///
     /// The host is neither an IP address nor a name, or the port is 0.
     pub fn new(host: &str, port: u16) -> Result<Address, InvalidAddress> {
         let bare = without_brackets(host);

@@ -1,59 +1,61 @@
-//! What looking at the whole archive has found: whether any moment since the oldest backup can be restored.
+//! Results of WAL archive audits, which check that every point since the oldest backup is
+//! restorable.
 
 use serde::{Deserialize, Serialize};
 
-/// How the newest look went, and what the newest one that went well has found.
+/// The outcome of the latest audit, and the findings of the latest one that completed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveAudit {
-    /// When the newest look was over. Unix time in milliseconds.
+    /// When the latest audit ended, in Unix milliseconds.
     pub looked_unix_ms: u64,
-    /// Why it has found out nothing.
+    /// The error, if the latest audit failed.
     pub failure: Option<String>,
-    /// What the newest one that went well has found.
+    /// The findings of the latest audit that completed.
     pub found: Option<AuditFindings>,
 }
 
-/// What was found.
+/// The findings of a completed audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditFindings {
-    /// When. Unix time in milliseconds.
+    /// When the audit ran, in Unix milliseconds.
     pub at_unix_ms: u64,
-    /// How many backups there are.
+    /// Number of backups in the repository.
     pub backups: u64,
-    /// How many segments were looked for and are there.
+    /// Number of required WAL segments that are present.
     pub segments: u64,
-    /// Every moment from here on can be restored, from this backup; none without a backup after the last hole. Unix
-    /// time in milliseconds.
+    /// The backup and the time (Unix milliseconds) from which point-in-time recovery is
+    /// continuously possible. `None` if no backup follows the last WAL gap.
     pub first: Option<(String, u64)>,
-    /// How many segments are missing.
+    /// Number of missing WAL segments.
     pub missing: u64,
-    /// The names of the first of them.
+    /// The names of the first missing segments.
     pub names: Vec<String>,
-    /// What else is wrong; the first of it.
+    /// The first other problems found.
     pub problems: Vec<String>,
 }
 
 impl ArchiveAudit {
-    /// What is known, from what each member knows: how the newest look went, and the newest that was found.
+    /// Merges the members' audit results into the latest outcome, its reporter and the latest
+    /// findings.
     pub fn newest<'a, T>(
         all: impl Iterator<Item = (T, &'a ArchiveAudit)>,
     ) -> Option<(T, ArchiveAudit)> {
         let mut newest: Option<(T, ArchiveAudit)> = None;
-        for (by, audit) in all {
-            let Some((known_by, known)) = &mut newest else {
-                newest = Some((by, audit.clone()));
+        for (reporter, audit) in all {
+            let Some((merged_by, merged)) = &mut newest else {
+                newest = Some((reporter, audit.clone()));
                 continue;
             };
-            let at = |it: &ArchiveAudit| it.found.as_ref().map(|found| found.at_unix_ms);
-            let found = match at(audit) > at(known) {
+            let at = |audit_result: &ArchiveAudit| audit_result.found.as_ref().map(|found| found.at_unix_ms);
+            let found = match at(audit) > at(merged) {
                 true => audit.found.clone(),
-                false => known.found.clone(),
+                false => merged.found.clone(),
             };
-            if audit.looked_unix_ms > known.looked_unix_ms {
-                *known_by = by;
-                *known = audit.clone();
+            if audit.looked_unix_ms > merged.looked_unix_ms {
+                *merged_by = reporter;
+                *merged = audit.clone();
             }
-            known.found = found;
+            merged.found = found;
         }
         newest
     }
@@ -81,13 +83,13 @@ mod tests {
             [("a", &before), ("b", &failed)],
             [("b", &failed), ("a", &before)],
         ] {
-            let (by, known) = ArchiveAudit::newest(all.into_iter()).expect("known");
-            assert_eq!((by, known.looked_unix_ms), ("b", 20));
-            assert!(known.failure.is_some());
-            assert_eq!(known.found.map(|found| found.at_unix_ms), Some(10));
+            let (reporter, merged) = ArchiveAudit::newest(all.into_iter()).expect("known");
+            assert_eq!((reporter, merged.looked_unix_ms), ("b", 20));
+            assert!(merged.failure.is_some());
+            assert_eq!(merged.found.map(|found| found.at_unix_ms), Some(10));
         }
         assert_eq!(
-            ArchiveAudit::newest([].into_iter().map(|it: &ArchiveAudit| ("a", it))),
+            ArchiveAudit::newest([].into_iter().map(|audit_result: &ArchiveAudit| ("a", audit_result))),
             None
         );
     }

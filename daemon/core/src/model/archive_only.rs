@@ -1,16 +1,17 @@
-//! A standby without a line to the primary: its tag `nostream` leaves it the archive alone.
+//! The `nostream` tag: a standby that replays from the WAL archive only and does not stream.
 
 use super::member::Tags;
 
-/// The tag.
+/// The tag name.
 pub const KEY: &str = "nostream";
 
-/// Whether these tags ask for it.
+/// Whether `tags` enable archive-only replication.
 pub fn is_asked_for(tags: &Tags) -> bool {
     tags.custom.get(KEY).is_some_and(|value| value == "true")
 }
 
-/// The tags of a member: nobody hears from such a one, so it confirms no commit.
+/// Returns the effective tags. An archive-only standby cannot acknowledge commits, so it is
+/// `nosync`.
 pub fn over(tags: Tags) -> Tags {
     Tags {
         nosync: tags.nosync || is_asked_for(&tags),

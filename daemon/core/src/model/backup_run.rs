@@ -1,5 +1,6 @@
-//! What the cluster does by itself for its backups (takes, proves, deletes them): what is under way and how the newest
-//! ones ended. Replicated, so that another leader neither repeats nor forgets one.
+//! Scheduled backup, verification and prune runs.
+//!
+//! Running and recent runs are replicated, so a new leader neither repeats nor skips one.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,30 +11,30 @@ use super::recurrence::Recurrence;
 use super::settings::Settings;
 use super::state::ClusterState;
 
-/// How many of each kind are remembered; of those that went well the newest always is.
+/// Number of runs retained per kind. The latest successful run is always retained.
 pub const RUNS_KEPT: usize = 20;
-/// How often one moment of the schedule is tried. Judgement: what three attempts did not cure wants a person, and
-/// the schedule's next moment comes anyway.
+/// Maximum attempts per scheduled time. A failure that survives three attempts needs an operator,
+/// and the schedule will fire again anyway.
 pub const ATTEMPTS: u32 = 3;
 
-/// What is done.
+/// The kind of a scheduled run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunKind {
-    /// A base backup is taken.
+    /// Takes a base backup.
     #[default]
     Backup,
-    /// The newest backup is proven.
+    /// Verifies the latest backup.
     Verify,
-    /// What nothing needs any more is deleted.
+    /// Deletes backups and WAL that are no longer needed.
     Prune,
 }
 
 impl RunKind {
-    /// Each of them.
+    /// All kinds.
     pub const ALL: [RunKind; 3] = [RunKind::Backup, RunKind::Verify, RunKind::Prune];
 
-    /// As it is printed.
+    /// The name shown in output and history.
     pub fn word(self) -> &'static str {
         match self {
             RunKind::Backup => "backup",
@@ -42,7 +43,7 @@ impl RunKind {
         }
     }
 
-    /// The name of its setting.
+    /// The key of the setting that schedules this kind.
     pub fn key(self) -> &'static str {
         match self {
             RunKind::Backup => "backup_schedule",
@@ -51,7 +52,7 @@ impl RunKind {
         }
     }
 
-    /// When it is done.
+    /// The configured schedule for this kind.
     pub fn schedule(self, settings: &Settings) -> &Recurrence {
         match self {
             RunKind::Backup => &settings.backup_schedule,
@@ -60,119 +61,121 @@ impl RunKind {
         }
     }
 
-    /// Whether it is a backup: an older version knows nothing else, and nothing is stored for it.
+    /// Whether this is `Backup`. Older versions know no other kind, so it is omitted when
+    /// serializing.
     pub fn is_backup(&self) -> bool {
         *self == RunKind::Backup
     }
 }
 
-/// One of them.
+/// One scheduled run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupRun {
-    /// Log index of its beginning: its number.
+    /// The log index at which the run began, which also identifies it.
     pub index: u64,
-    /// What is done.
+    /// The kind of run.
     #[serde(default, skip_serializing_if = "RunKind::is_backup")]
     pub what: RunKind,
-    /// The moment of the schedule that it is for, Unix milliseconds.
+    /// The scheduled time that the run belongs to, in Unix milliseconds.
     pub due_unix_ms: u64,
-    /// Which attempt at that moment, from 1.
+    /// The attempt number for that scheduled time, starting at 1.
     pub attempt: u32,
-    /// When it began, Unix milliseconds of the proposer's clock.
+    /// When the run began, in Unix milliseconds on the proposer's clock.
     pub began_unix_ms: u64,
-    /// Who does it.
+    /// The member that performs the run.
     pub taker: MemberName,
-    /// The life of the taker's daemon: another one knows that it was interrupted.
+    /// Identifies that member's daemon process, so a restarted daemon can detect an interrupted
+    /// run.
     pub daemon_start: String,
-    /// The epoch it began under.
+    /// The epoch in which the run began.
     pub epoch: Epoch,
-    /// Where it stands.
+    /// The run's progress.
     pub stage: BackupStage,
 }
 
-/// Where one stands.
+/// The progress of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum BackupStage {
-    /// Under way.
+    /// The run is in progress.
     Running,
-    /// Over, at this moment of the proposer's clock.
+    /// The run has ended.
     Ended {
-        /// Unix milliseconds.
+        /// The end time, in Unix milliseconds on the proposer's clock.
         at_unix_ms: u64,
-        /// How.
+        /// The result.
         outcome: BackupOutcome,
     },
 }
 
-/// How one ended.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum BackupOutcome {
-    /// Its manifest is in the repository.
+    /// The backup's manifest is in the repository.
     Stored {
-        /// Its name there.
+        /// The backup's id in the repository.
         id: String,
-        /// Its size there.
+        /// The backup's stored size.
         bytes: u64,
     },
-    /// It could not be done.
+    /// The run failed.
     Failed {
-        /// Why, as a sentence.
+        /// The error message.
         why: String,
     },
-    /// The backup was looked at.
+    /// A verification ran, with this result.
     Verified(Box<Verification>),
-    /// What nothing needs was deleted.
+    /// Expired backups and WAL were deleted.
     Pruned {
-        /// What went, as a sentence.
+        /// A summary of what was deleted.
         what: String,
     },
 }
 
-/// What a verification found.
+/// The result of a backup verification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Verification {
-    /// How it ended.
+    /// Whether the verification passed.
     pub verdict: Verdict,
-    /// How far it was to go.
+    /// The requested verification level.
     pub level: VerifyLevel,
-    /// Which backup; none when none could be chosen.
+    /// The verified backup, or `None` if none could be selected.
     pub backup: Option<String>,
-    /// What was read. Unit: bytes.
+    /// Number of bytes read.
     pub bytes: u64,
-    /// From the beginning of the restore to the first answer. Unit: milliseconds.
+    /// Milliseconds from the start of the restore to the first answered query.
     pub rto_ms: Option<u64>,
-    /// The age of the newest commit in the copy. Unit: milliseconds.
+    /// Age of the latest commit in the restored copy, in milliseconds.
     pub rpo_ms: Option<u64>,
-    /// The host's own name.
+    /// The name of the host that ran the verification.
     pub host: String,
-    /// The version of the program that looked.
+    /// The version of the binary that ran the verification.
     pub version: String,
-    /// The version of the PostgreSQL that was started.
+    /// The version of the PostgreSQL server that was started.
     pub postgres: Option<String>,
-    /// Who asked for it.
+    /// The actor that requested the verification.
     pub by: String,
-    /// What is wrong; the first of it.
+    /// The first problems found.
     pub problems: Vec<String>,
 }
 
-/// How a verification ended.
+/// The overall result of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Verdict {
-    /// All that was asked for passed.
+    /// All requested checks passed.
     Successful,
-    /// Something is wrong, or could not be looked at.
+    /// A check failed or could not be run.
     Failed,
-    /// It was not done within `verify_timeout`.
+    /// The verification did not finish within `verify_timeout`.
     TimedOut,
 }
 
 impl Verdict {
-    /// As it is printed.
+    /// The name shown in output and history.
     pub fn word(self) -> &'static str {
         match self {
             Verdict::Successful => "SUCCESSFUL",
@@ -183,28 +186,28 @@ impl Verdict {
 }
 
 impl BackupOutcome {
-    /// Whether it went well.
+    /// Whether the run succeeded.
     pub fn is_good(&self) -> bool {
         self.failure().is_none()
     }
 
-    /// What is wrong; none when it went well.
+    /// The error message, or `None` if the run succeeded.
     pub fn failure(&self) -> Option<String> {
         match self {
             BackupOutcome::Stored { .. } | BackupOutcome::Pruned { .. } => None,
             BackupOutcome::Failed { why } => Some(why.clone()),
-            BackupOutcome::Verified(found) => match found.verdict {
+            BackupOutcome::Verified(verification) => match verification.verdict {
                 Verdict::Successful => None,
                 Verdict::Failed | Verdict::TimedOut => Some(format!(
                     "{}: {}",
-                    found.verdict.word(),
-                    found.problems.join("; ")
+                    verification.verdict.word(),
+                    verification.problems.join("; ")
                 )),
             },
         }
     }
 
-    /// Whether it is what a run of this kind can come to.
+    /// Whether a run of `kind` can have this outcome.
     pub fn is_of(&self, kind: RunKind) -> bool {
         match self {
             BackupOutcome::Stored { .. } => kind == RunKind::Backup,
@@ -214,23 +217,23 @@ impl BackupOutcome {
         }
     }
 
-    /// Another attempt may end otherwise. Time that was not enough will not be enough a minute later.
+    /// Whether a retry could succeed. A timeout is not retried, because it would time out again.
     fn is_worth_another(&self) -> bool {
         match self {
             BackupOutcome::Stored { .. } | BackupOutcome::Pruned { .. } => false,
             BackupOutcome::Failed { .. } => true,
-            BackupOutcome::Verified(found) => found.verdict == Verdict::Failed,
+            BackupOutcome::Verified(verification) => verification.verdict == Verdict::Failed,
         }
     }
 }
 
 impl BackupRun {
-    /// Under way.
+    /// Whether the run is in progress.
     pub fn is_open(&self) -> bool {
         self.stage == BackupStage::Running
     }
 
-    /// When and how it ended.
+    /// The end time and outcome, if the run has ended.
     pub fn ended(&self) -> Option<(u64, &BackupOutcome)> {
         match &self.stage {
             BackupStage::Running => None,
@@ -241,12 +244,12 @@ impl BackupRun {
         }
     }
 
-    /// Whether it went well.
+    /// Whether the run succeeded.
     pub fn is_good(&self) -> bool {
         self.ended().is_some_and(|(_, outcome)| outcome.is_good())
     }
 
-    /// When it failed in a way that another attempt may cure.
+    /// The end time, if the run failed with a retryable outcome.
     pub fn failed_at(&self) -> Option<u64> {
         let (at, outcome) = self.ended()?;
         outcome.is_worth_another().then_some(at)
@@ -254,22 +257,22 @@ impl BackupRun {
 }
 
 impl ClusterState {
-    /// What of this kind is under way.
+    /// The run of this kind that is in progress.
     pub fn open_run(&self, kind: RunKind) -> Option<&BackupRun> {
         self.runs(kind).find(|run| run.is_open())
     }
 
-    /// All of one kind, the newest last.
+    /// All retained runs of one kind, oldest first.
     pub fn runs(&self, kind: RunKind) -> impl DoubleEndedIterator<Item = &BackupRun> {
         self.backup_runs.iter().filter(move |run| run.what == kind)
     }
 
-    /// The newest of this kind that went well.
+    /// The latest successful run of this kind.
     pub fn newest_success(&self, kind: RunKind) -> Option<&BackupRun> {
         self.runs(kind).rev().find(|run| run.is_good())
     }
 
-    /// The newest scheduled backup that is in the repository.
+    /// The latest scheduled backup that was stored successfully.
     pub fn stored_backup(&self) -> Option<&BackupRun> {
         self.newest_success(RunKind::Backup)
     }

@@ -1,30 +1,30 @@
-//! Commits that a client was told of and nobody else had: what the history last said of them.
+//! Commits that bypassed synchronous replication, as last recorded in the history.
 
 use serde::{Deserialize, Serialize};
 
 use super::MemberName;
 use super::member::Health;
 
-/// What one daemon of the primary has told so far.
+/// The bypasses that one daemon process on the primary has reported so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bypass {
     /// The primary.
     pub member: MemberName,
-    /// The life of its daemon: the counters begin with it.
+    /// Identifies the daemon process. The counters restart with each process.
     pub daemon_start: String,
-    /// What lowers `synchronous_commit` below what the mode promises, a line each.
+    /// Settings that lower `synchronous_commit` below what the mode guarantees, one per entry.
     pub overrides: Vec<String>,
-    /// Commits whose wait for a confirmation was cancelled.
+    /// Number of commits whose wait for a synchronous standby was cancelled.
     pub cancelled_waits: u64,
-    /// Connections ended that confirmed commits and were no member's standby.
+    /// Number of terminated connections that acknowledged commits but belonged to no member.
     pub strangers_ended: u64,
-    /// When it was told, Unix milliseconds, as the leader's clock had it.
+    /// When this was reported, in Unix milliseconds on the leader's clock.
     pub at_unix_ms: u64,
 }
 
 impl Bypass {
-    /// What this health says, told at `at_unix_ms`.
+    /// Extracts the bypasses from a health report made at `at_unix_ms`.
     pub fn of(member: &MemberName, daemon_start: &str, health: &Health, at_unix_ms: u64) -> Bypass {
         Bypass {
             member: member.clone(),
@@ -36,16 +36,16 @@ impl Bypass {
         }
     }
 
-    /// Nothing to tell of.
+    /// Whether there is no bypass to report.
     pub fn is_nothing(&self) -> bool {
         self.overrides.is_empty() && self.cancelled_waits == 0 && self.strangers_ended == 0
     }
 
-    /// The same facts, whenever they were told.
+    /// Whether both are equal apart from the report time.
     pub fn says_as(&self, other: &Bypass) -> bool {
-        let untimed = |it: &Bypass| Bypass {
+        let untimed = |bypass: &Bypass| Bypass {
             at_unix_ms: 0,
-            ..it.clone()
+            ..bypass.clone()
         };
         untimed(self) == untimed(other)
     }

@@ -1,31 +1,31 @@
-//! Cascading replication: a member's tag names the standby that it streams from.
+//! Cascading replication: the `replicatefrom` tag names the standby that a member streams from.
 
 use super::member::Tags;
 use super::{ClusterState, MemberName};
 
-/// The tag.
+/// The tag name.
 pub const KEY: &str = "replicatefrom";
 
-/// The member that `me` is to stream from; none: the primary. A way that comes back to where it began leads nowhere.
+/// The upstream of `me`, or `None` for the primary. A chain that contains a cycle is ignored.
 pub fn named(state: &ClusterState, me: &MemberName) -> Option<MemberName> {
     let first = of(state, me)?;
-    let mut at = first.clone();
-    // A way without a loop passes each member once.
+    let mut current = first.clone();
+    // A chain without a cycle visits each member at most once.
     for _ in &state.members {
-        match of(state, &at) {
+        match of(state, &current) {
             None => return Some(first),
-            Some(next) => at = next,
+            Some(next) => current = next,
         }
     }
     None
 }
 
 fn of(state: &ClusterState, member: &MemberName) -> Option<MemberName> {
-    let named = state.tags_of(member).custom.get(KEY)?.parse().ok()?;
-    (named != *member && state.members.contains_key(&named)).then_some(named)
+    let upstream = state.tags_of(member).custom.get(KEY)?.parse().ok()?;
+    (upstream != *member && state.members.contains_key(&upstream)).then_some(upstream)
 }
 
-/// The tags of a member: the primary does not hear from one that streams from another, so it confirms no commit.
+/// Returns the effective tags. A cascading standby cannot acknowledge commits, so it is `nosync`.
 pub fn over(tags: Tags) -> Tags {
     Tags {
         nosync: tags.nosync || tags.custom.contains_key(KEY),

@@ -1,5 +1,7 @@
-//! The catalogue: which backups there are, as the cluster itself knows it, for members that may not read the repository and
-//! for times when it is away. The repository needs none: what it holds is the truth, and the catalogue is made of it again.
+//! The replicated backup catalog.
+//!
+//! It lists backups for members that cannot read the repository, and while the repository is
+//! unreachable. The repository is authoritative: the catalog is rebuilt from it.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,34 +10,36 @@ use super::ids::MemberName;
 use super::lsn::Lsn;
 use super::timeline::TimelineId;
 
-/// So many are remembered, the newest. Judgement: a daily backup of more than a year, in some hundred kilobytes.
+/// Number of most recent backups kept in the catalog: more than a year of daily backups, in a few
+/// hundred kilobytes.
 pub const BACKUPS_KEPT: usize = 500;
 
 /// A base backup in the repository.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CataloguedBackup {
-    /// Its name there.
+    /// The backup's id in the repository.
     pub id: String,
-    /// Whose data was copied.
+    /// The member that was backed up.
     pub member: MemberName,
-    /// The newest epoch when it was taken.
+    /// The latest epoch at the time of the backup.
     pub epoch: Epoch,
-    /// The timeline of its WAL.
+    /// The timeline of the backup's WAL.
     pub timeline: TimelineId,
-    /// Where it is consistent.
+    /// The LSN at which the backup is consistent.
     pub end: Lsn,
-    /// When it began. Unix milliseconds.
+    /// The start time, in Unix milliseconds.
     pub began_unix_ms: i64,
-    /// When it was complete. Unix milliseconds.
+    /// The end time, in Unix milliseconds.
     pub ended_unix_ms: i64,
-    /// Its size before compression. Unit: bytes.
+    /// The uncompressed size, in bytes.
     pub bytes: u64,
     /// Major version of PostgreSQL.
     pub major: u32,
-    /// Full, full and why, or since which one: for people.
+    /// The backup type for display: full, full with the reason for a fallback, or its parent
+    /// backup.
     pub kind: String,
-    /// What it takes to restore it besides itself, the full one first.
+    /// The other backups needed to restore this one, starting with the full backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub builds_on: Vec<String>,
 }

@@ -1,8 +1,8 @@
-//! How text is sorted on a host: by a library of the operating system, whose order may change with its
-//! version.
+//! Collation library versions, compared between hosts before a promotion.
 //!
-//! The surprise: a standby is a copy byte by byte, so its indexes are in the order of the primary's host. A
-//! server that sorts otherwise finds less in them than there is, and lets duplicates of a unique key in [L4].
+//! The sort order of text can change with the version of glibc or ICU. A standby is a physical
+//! copy, so its indexes use the order of the primary's host. A server that sorts differently misses
+//! rows in index scans and accepts duplicates in unique indexes.
 
 use std::collections::BTreeMap;
 
@@ -10,44 +10,45 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::MemberName;
 
-/// The version that PostgreSQL tells for each locale that a database has by default, as it is on one host:
-/// `de_DE.UTF-8` → `2.36`, `ICU de` → `153.120`. Locales whose order never changes (`C`) are not in it.
+/// The collation version that PostgreSQL reports on one host for each database's default locale:
+/// `de_DE.UTF-8` → `2.36`, `ICU de` → `153.120`. Locales with a fixed order (`C`) are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Collations(pub BTreeMap<String, String>);
 
 impl Collations {
-    /// The first locale that both have and sort by another version: its name, the version here and there. One that
-    /// only one of them has says nothing: a database may have been made a moment ago.
-    pub fn difference<'a>(&'a self, there: &'a Collations) -> Option<(&'a str, &'a str, &'a str)> {
-        self.0.iter().find_map(|(locale, here)| {
-            let there = there.0.get(locale)?;
-            (here != there).then_some((locale.as_str(), here.as_str(), there.as_str()))
+    /// The first locale whose version differs, as (locale, own version, other version). A locale
+    /// that only one side has is ignored, because its database may have just been created.
+    pub fn difference<'a>(&'a self, other: &'a Collations) -> Option<(&'a str, &'a str, &'a str)> {
+        self.0.iter().find_map(|(locale, own_version)| {
+            let other = other.0.get(locale)?;
+            (own_version != other).then_some((locale.as_str(), own_version.as_str(), other.as_str()))
         })
     }
 }
 
-/// How the newest primary sorts, as a member last heard it.
+/// The collation versions of the latest primary, as last seen by a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfPrimary {
-    /// Which member that is.
+    /// The primary.
     pub member: MemberName,
-    /// What it told.
+    /// The versions that the primary reported.
     pub collations: Collations,
 }
 
 impl OfPrimary {
-    /// Why `member`, whose host sorts as `own` says, is no place for a primary. The last primary's own host always
-    /// is: when all hosts were upgraded at once, somebody has to be.
+    /// Why `member`, with the collation versions `own`, must not be promoted. The last primary
+    /// itself is always eligible, so that a primary can be chosen after all hosts were upgraded at
+    /// once.
     pub fn keeps_out(&self, member: &MemberName, own: &Collations) -> Option<String> {
         if self.member == *member {
             return None;
         }
-        let (locale, here, there) = own.difference(&self.collations)?;
+        let (locale, own_version, primary_version) = own.difference(&self.collations)?;
         let primary = &self.member;
         Some(format!(
-            "sorts text ({locale}) by version {here} of its library, {primary} by {there}: indexes would be wrong \
-             (settings key accept_other_collations)"
+            "has collation version {own_version} for locale {locale}, but {primary} has {primary_version}: \
+             indexes would be corrupt (override with the setting accept_other_collations)"
         ))
     }
 }
@@ -64,25 +65,25 @@ mod tests {
                 .map(|(a, b)| ((*a).to_owned(), (*b).to_owned()));
             Collations(pairs.collect())
         };
-        let name = |name: &str| name.parse::<MemberName>().expect("a name");
+        let name = |name: &str| name.parse::<MemberName>().expect("valid name");
         let primary = OfPrimary {
             member: name("m1"),
             collations: map(&[("de_DE.UTF-8", "2.36"), ("ICU de", "153.120")]),
         };
-        let why = |member: &str, own: &Collations| primary.keeps_out(&name(member), own);
+        let blocker = |member: &str, own: &Collations| primary.keeps_out(&name(member), own);
         let other = map(&[("ICU de", "153.120"), ("de_DE.UTF-8", "2.41")]);
-        let said = why("m2", &other).expect("it sorts otherwise");
+        let reason = blocker("m2", &other).expect("collation mismatch");
         assert!(
-            said.contains("(de_DE.UTF-8) by version 2.41 of its library, m1 by 2.36"),
-            "{said}"
+            reason.contains("version 2.41 for locale de_DE.UTF-8, but m1 has 2.36"),
+            "{reason}"
         );
-        assert_eq!(why("m1", &other), None, "its own host after an upgrade");
+        assert_eq!(blocker("m1", &other), None, "the primary stays eligible after an upgrade");
         for alike in [
             primary.collations.clone(),
             map(&[]),
             map(&[("ICU de", "153.120"), ("ICU sv", "9")]),
         ] {
-            assert_eq!(why("m2", &alike), None, "{alike:?}");
+            assert_eq!(blocker("m2", &alike), None, "{alike:?}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Who confirms commits, as seen on the primary: the names standbys stream under, what the primary's
-//! daemon tells of its rule, and whose flush counts for X. Observations; nothing of it is stored.
+//! Synchronous standbys as observed on the primary: their application names, the sync quorum in
+//! effect and which of them have flushed a given LSN. None of this is stored.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -15,18 +15,19 @@ use super::postgres::{PostgresStatus, Primary};
 use super::rule::{Rule, counts_for};
 use super::view::Seen;
 
-/// `synchronous_standby_names` that nobody can satisfy: the rest state, and a rule without members.
+/// A `synchronous_standby_names` value that no standby can satisfy, so commits block. Used while no
+/// sync quorum is set, and for a quorum without members.
 pub const FENCE: &str = "ANY 1 (\"__fence__\")";
 
-/// The name a standby streams under: `member~incarnation~epoch`. At most 61 bytes; PostgreSQL cuts
-/// an `application_name` at 63.
+/// A standby's `application_name`: `member~incarnation~epoch`. It is at most 61 bytes long;
+/// PostgreSQL truncates the name at 63.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SyncName {
-    /// Who.
+    /// The standby.
     pub member: MemberName,
-    /// The life of its data directory.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// The epoch it has proven to be on the line of.
+    /// The epoch from whose history the standby's WAL is verified not to diverge.
     pub epoch: Epoch,
 }
 
@@ -39,132 +40,137 @@ impl fmt::Display for SyncName {
 impl FromStr for SyncName {
     type Err = ();
 
-    /// Only what `to_string` writes; anything else is a foreign name.
+    /// Accepts exactly the output of `to_string`. Any other name does not belong to a member.
     fn from_str(text: &str) -> Result<SyncName, ()> {
         let (member, rest) = text.split_once('~').ok_or(())?;
-        let (life, epoch) = rest.split_once('~').ok_or(())?;
-        // Read at every look at a primary, so it is not written again to compare.
+        let (incarnation_text, epoch) = rest.split_once('~').ok_or(())?;
+        // This runs at every poll of the primary, so it avoids formatting the name to compare it.
         let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-        let is_life = life.len() == 8 && life.bytes().all(is_hex);
+        let is_life = incarnation_text.len() == 8 && incarnation_text.bytes().all(is_hex);
         let is_number = epoch.bytes().all(|byte| byte.is_ascii_digit());
         if !is_life || !is_number || epoch.len() > 1 && epoch.starts_with('0') {
             return Err(());
         }
         Ok(SyncName {
             member: member.parse().map_err(|_| ())?,
-            incarnation: Incarnation(u32::from_str_radix(life, 16).map_err(|_| ())?),
+            incarnation: Incarnation(u32::from_str_radix(incarnation_text, 16).map_err(|_| ())?),
             epoch: Epoch(epoch.parse().map_err(|_| ())?),
         })
     }
 }
 
-/// `synchronous_standby_names` of a rule: '' only for k = 0, the fence for a rule of nobody.
-pub fn names_text(rule: &Rule) -> String {
-    if rule.k == 0 {
+/// The `synchronous_standby_names` value for a sync quorum: empty only if k = 0, and [`FENCE`] if
+/// the quorum has no members.
+pub fn names_text(quorum: &Rule) -> String {
+    if quorum.k == 0 {
         return String::new();
     }
-    if rule.set.is_empty() {
+    if quorum.set.is_empty() {
         return FENCE.to_owned();
     }
-    let mut text = format!("ANY {} (", rule.k);
-    for (place, name) in names(rule).enumerate() {
-        let between = if place == 0 { "" } else { "," };
-        // Writing to a text cannot fail.
-        let _ = write!(text, "{between}\"{name}\"");
+    let mut text = format!("ANY {} (", quorum.k);
+    for (index, name) in names(quorum).enumerate() {
+        let separator = if index == 0 { "" } else { "," };
+        // Writing to a `String` cannot fail.
+        let _ = write!(text, "{separator}\"{name}\"");
     }
     text.push(')');
     text
 }
 
-/// The members that `synchronous_standby_names` of ours names; none: nobody in particular, as with the fence.
+/// The members listed in a generated `synchronous_standby_names` value. Empty for [`FENCE`].
 pub fn members_named(text: &str) -> Vec<MemberName> {
     let quoted = text.split('"').skip(1).step_by(2);
     let names = quoted.filter_map(|name| name.parse::<SyncName>().ok());
     names.map(|name| name.member).collect()
 }
 
-/// The names under which a rule's standbys confirm.
-pub fn names(rule: &Rule) -> impl Iterator<Item = SyncName> {
-    rule.set.iter().map(|(member, incarnation)| SyncName {
+/// The application names of a sync quorum's standbys.
+pub fn names(quorum: &Rule) -> impl Iterator<Item = SyncName> {
+    quorum.set.iter().map(|(member, incarnation)| SyncName {
         member: member.clone(),
         incarnation: *incarnation,
-        epoch: rule.epoch,
+        epoch: quorum.epoch,
     })
 }
 
-/// The rule proven in force on a running primary, and what was flushed when that was so.
+/// A sync quorum that is verified to be in effect on the primary, with the flush LSN at that point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Proven {
-    /// Which.
+    /// The quorum's id.
     pub rule: RuleId,
-    /// `pg_current_wal_flush_lsn()`, read after the proof.
+    /// `pg_current_wal_flush_lsn()`, read after the verification.
     pub x: Lsn,
 }
 
-/// What the primary's daemon saw of one standby.
+/// One standby as observed by the primary's daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StandbySeen {
-    /// Who.
+    /// The standby.
     pub member: MemberName,
-    /// The life of its data directory, from its name.
+    /// Its incarnation, taken from its application name.
     pub incarnation: Incarnation,
-    /// It has a walsender under its name of this epoch.
+    /// Whether it has a walsender under its application name for this epoch.
     pub is_connected: bool,
-    /// For how long it has streamed without a break since its replay passed a position generated
-    /// after it attached; none = not proven. Unit: milliseconds.
+    /// Milliseconds of uninterrupted streaming since it replayed an LSN generated after it
+    /// connected. `None` until it has done so.
     pub proven_for_ms: Option<u64>,
-    /// For how long something flushed here, or its walsender, has been missing there; none = it
-    /// confirms in time. The primary's request to drop it. Unit: milliseconds.
+    /// Milliseconds for which it has lacked WAL flushed on the primary, or a walsender. `None` if
+    /// it acknowledges in time. A value asks the leader to drop it from the sync quorum.
     pub late_for_ms: Option<u64>,
-    /// It was late for long, or gone, on this server process, and has not streamed for long enough
-    /// since to be trusted at once.
+    /// Whether it was disconnected or lagged for long under this postmaster, and has not streamed
+    /// long enough since to be readmitted immediately.
     #[serde(default)]
     pub has_failed: bool,
 }
 
-/// What a primary's daemon tells of its commits. X is of this epoch, rule and server start only.
+/// The primary's synchronous replication status. The flush LSN in `proven` is valid only for this
+/// epoch, sync quorum and postmaster start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SyncReport {
-    /// The epoch it serves.
+    /// The primary's epoch.
     pub epoch: Epoch,
-    /// When its postmaster started, Unix milliseconds.
+    /// The postmaster start time, in Unix milliseconds.
     pub started_unix_ms: u64,
-    /// The highest rule id this PostgreSQL process was ever given, or that was made unusable for it.
+    /// The highest sync quorum id that was ever configured on this postmaster or made unusable for
+    /// it.
     pub given: RuleId,
-    /// The newest rule proven in force.
+    /// The latest sync quorum verified to be in effect.
     pub proven: Option<Proven>,
-    /// A proposal this PostgreSQL process will never be given: `given` was raised past it first.
+    /// A proposed quorum that this postmaster will never use, because `given` was first raised past
+    /// it.
     pub unusable: Option<RuleId>,
-    /// Every member seen as a standby, also of the rule and gone.
+    /// Every observed standby, including quorum members that have disconnected.
     pub standbys: Vec<StandbySeen>,
 }
 
 impl SyncReport {
-    /// Somebody is connected and has not proven yet that it streams: a commit would let it.
+    /// Whether a connected standby needs a new commit to verify that it is streaming.
     pub fn wants_a_commit(&self) -> bool {
-        let waits = |it: &StandbySeen| it.is_connected && it.proven_for_ms.is_none();
-        self.standbys.iter().any(waits)
+        let is_unverified = |standby: &StandbySeen| standby.is_connected && standby.proven_for_ms.is_none();
+        self.standbys.iter().any(is_unverified)
     }
 }
 
-/// Who of the rule's set has flushed `x`: seen on its own connection to the primary, or told by
-/// itself on the timeline of the epoch; never a position beyond the primary's own [X28].
+/// The members of the sync quorum that have flushed `x`, according to either their walsender on the
+/// primary or their own report on the epoch's timeline. A position beyond the primary's flush LSN
+/// indicates divergence and does not count.
 pub fn confirmed_by(
-    rule: &Rule,
+    quorum: &Rule,
     x: Lsn,
     primary: &Primary,
     ledger: &Ledger,
     reports: &BTreeMap<MemberName, Seen>,
 ) -> BTreeMap<MemberName, Incarnation> {
-    let timeline = ledger.of_epoch(rule.epoch).map(|entry| entry.timeline);
+    let timeline = ledger.of_epoch(quorum.epoch).map(|entry| entry.timeline);
     let is_confirmed = |member: &MemberName, incarnation: Incarnation| {
         let name = SyncName {
             member: member.clone(),
             incarnation,
-            epoch: rule.epoch,
+            epoch: quorum.epoch,
         }
         .to_string();
         let on_connection = primary.senders.iter().any(|sender| {
@@ -172,7 +178,7 @@ pub fn confirmed_by(
                 && sender.holds_slot_of(member)
                 && counts_for(x, sender.flushed, primary.flushed)
         });
-        let told = reports
+        let in_report = reports
             .get(member)
             .map(|seen| &seen.report)
             .filter(|report| report.incarnation == Some(incarnation))
@@ -185,9 +191,9 @@ pub fn confirmed_by(
                 }
                 _ => false,
             });
-        on_connection || told
+        on_connection || in_report
     };
-    rule.set
+    quorum.set
         .iter()
         .filter(|(member, incarnation)| is_confirmed(member, **incarnation))
         .map(|(member, incarnation)| (member.clone(), *incarnation))

@@ -1,12 +1,13 @@
-//! The numbers of reigns and of the cluster's lives.
+//! Epoch and generation numbers.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Number of one primary's reign: +1 for every new one, given by Raft; the fencing token.
+/// Numbers one primary's tenure and serves as the fencing token. It is allocated through Raft and
+/// increases by one with each promotion.
 ///
-/// 0 means: no primary yet.
+/// 0 means that there has been no primary yet.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -14,10 +15,10 @@ use serde::{Deserialize, Serialize};
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// Before the first primary.
+    /// The epoch before the first primary.
     pub const NONE: Epoch = Epoch(0);
 
-    /// The next reign.
+    /// The following epoch.
     pub fn next(self) -> Epoch {
         Epoch(self.0 + 1)
     }
@@ -29,7 +30,8 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// Number of the whole cluster's life; raised by a forced recovery, a restore or a site handoff.
+/// Numbers the lineage of the cluster's data. A forced recovery, a restore or a site handoff
+/// increases it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

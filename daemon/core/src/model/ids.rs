@@ -1,4 +1,4 @@
-//! Names and numbers that identify things; checked when built.
+//! Identifiers. Names are validated on construction.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -6,20 +6,20 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a text is no name of a member or a cluster.
+/// Text that is not a valid name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a valid {what} (expected {expected})")]
 pub struct BadName {
-    /// The text that was given.
+    /// The rejected text.
     pub text: String,
-    /// Of what it should have been the name.
+    /// The kind of name, such as "member name".
     pub what: &'static str,
-    /// The form that would do.
+    /// A description of the valid format.
     pub expected: &'static str,
 }
 
-fn is_name(text: &str, longest: usize) -> bool {
-    text.len() <= longest
+fn is_name(text: &str, max_len: usize) -> bool {
+    text.len() <= max_len
         && text.starts_with(|c: char| c.is_ascii_lowercase())
         && text
             .chars()
@@ -31,8 +31,8 @@ macro_rules! checked_name {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
-        // Copied and compared with every state, view and report, so it lies in place; what it does not
-        // fill is zero, which sorts before every letter.
+        // Names are copied and compared with every state, view and report, so they are stored
+        // inline. The padding is zero, which sorts before every valid character.
         pub struct $name([u8; $longest]);
 
         impl $name {
@@ -40,13 +40,14 @@ macro_rules! checked_name {
             pub fn as_str(&self) -> &str {
                 let length = self.0.iter().position(|byte| *byte == 0);
                 let bytes = &self.0[..length.unwrap_or($longest)];
-                // Only letters, digits and hyphens are in it.
+                // A name contains only ASCII letters, digits and hyphens.
                 std::str::from_utf8(bytes).unwrap_or_default()
             }
         }
 
         impl Ord for $name {
-            /// As texts. Mostly the first letters decide, and they are one number.
+            /// Lexicographic order. The first eight bytes usually decide and are compared as one
+            /// integer.
             fn cmp(&self, other: &Self) -> Ordering {
                 let head = |name: &Self| name.0.first_chunk().copied().map(u64::from_be_bytes);
                 head(self).cmp(&head(other)).then_with(|| self.0.cmp(&other.0))
@@ -101,7 +102,8 @@ macro_rules! checked_name {
 }
 
 checked_name!(
-    /// The name of a member: `[a-z][a-z0-9-]{0,30}`, unique in its cluster, kept over replacement.
+    /// A member name: `[a-z][a-z0-9-]{0,30}`. It is unique in its cluster and survives a
+    /// replacement.
     MemberName,
     "member name",
     31,
@@ -109,21 +111,21 @@ checked_name!(
 );
 
 impl MemberName {
-    /// The physical slot that this member streams through on every other one.
+    /// The name of this member's physical replication slot on every other member.
     pub fn slot_name(&self) -> String {
         format!("clusterd_{}", self.as_str().replace('-', "_"))
     }
 }
 
 checked_name!(
-    /// The name of a cluster; HTTP answers call it `scope`.
+    /// A cluster name. The HTTP API calls it `scope`.
     ClusterName,
     "cluster name",
     63,
     "a lower-case letter, then at most 62 lower-case letters, digits or hyphens"
 );
 
-/// Identity of one formed cluster, made at random when the group forms. In every handshake.
+/// A random cluster id, generated when the Raft group forms and sent in every handshake.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterId(pub String);
@@ -134,8 +136,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A Raft voter's number. First ones are places in the sorted member list; every later one is a log
-/// index. Never given twice.
+/// A Raft node id, never reused. Initial members get their position in the sorted member list;
+/// later members get a log index.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -148,7 +150,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// One life of one data directory: 8 hex digits, made at random at init, clone, restore and rewind.
+/// Identifies one data directory's contents: 8 random hex digits, regenerated at every initdb,
+/// clone, restore and rewind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u32);
@@ -159,7 +162,7 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// Identity of one operator request, chosen by the client so that it can be repeated safely.
+/// Identifies an operator request. The client chooses it, so retries are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RequestId(pub String);
@@ -170,7 +173,7 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// Number of a rule; increases over the whole life of a cluster.
+/// Identifies a sync quorum. Ids increase over the lifetime of the cluster.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -1,8 +1,8 @@
-//! The lease: until when a primary may accept writes, and when another may be granted. Arithmetic
-//! only; the clock is an argument. Both sides of DESIGN section 6: [`Holder`] and [`Granter`].
+//! Lease arithmetic: until when a primary may accept writes, and when another may be promoted.
 //!
-//! The one surprise: nobody ever sends a time. The holder counts from the moment before it asked,
-//! the granter from the moment it answered, each on its own `CLOCK_BOOTTIME`.
+//! [`Holder`] is the primary's side and [`Granter`] the Raft leader's (`docs/internals/design.md`,
+//! section 6). No timestamp crosses the network: the holder counts from just before its request and
+//! the granter from its reply, each on its own `CLOCK_BOOTTIME`. Callers pass in the time.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -24,70 +24,70 @@ impl Moment {
         Moment(self.0.saturating_add(by))
     }
 
-    /// `self - by`, not below the boot.
+    /// `self - by`, saturating at boot.
     pub fn before(self, by: Duration) -> Moment {
         Moment(self.0.saturating_sub(by))
     }
 
-    /// How long ago `earlier` was; zero when it lies ahead.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Moment) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// Largest rate difference of two hosts' clocks, in thousandths: 0.5 %. Source: DESIGN section 6
-/// (NTP slews by at most 500 ppm, calibration errors about 100 ppm).
+/// ρ: the maximum rate difference between two hosts' clocks, in thousandths (0.5 %). NTP slews by
+/// at most 500 ppm, and calibration errors are about 100 ppm.
 pub const DRIFT_PER_MILLE: u32 = 5;
 
-/// Granularity of clock readings added to every wait. Source: DESIGN section 6.
+/// Added to every wait to cover the granularity of clock readings.
 pub const GRANULARITY: Duration = Duration::from_millis(5);
 
-/// Least cap of the waiting credit of one tick. Source: DESIGN section 6 [E5].
+/// The lower bound of the cap on the time credited for one tick.
 pub const LEAST_CREDIT: Duration = Duration::from_millis(100);
 
-/// How long a leader waits after its last confirmation before it may grant to another member:
-/// `D·(1+ρ)/(1−ρ) + 5 ms`. Source: DESIGN section 6, derived in hazards 3.4.
+/// W(D): how long a leader waits after the last confirmed renewal before it may grant the lease to
+/// another member: `D·(1+ρ)/(1−ρ) + 5 ms`, for lease length D and clock drift ρ.
 pub fn wait_for(lease: Duration) -> Duration {
     lease * (1000 + DRIFT_PER_MILLE) / (1000 - DRIFT_PER_MILLE) + GRANULARITY
 }
 
-/// All times of one lease preset. Durations are real time; `check` refuses what breaks the
-/// inequality of DESIGN section 6.
+/// The lease and Raft timing of one preset. [`LeaseTimes::problems`] checks the constraints between
+/// the values (`docs/internals/design.md`, section 6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTimes {
-    /// D: how long one confirmed renewal lasts, from the moment before it was sent.
+    /// D: how long a confirmed renewal lasts, counted from just before it was sent.
     pub lease: Duration,
-    /// R: how often the holder renews.
+    /// R: the renewal interval.
     pub renew: Duration,
     /// Raft heartbeat interval.
     pub heartbeat: Duration,
-    /// Raft election timeout, least.
+    /// Minimum Raft election timeout.
     pub election_min: Duration,
-    /// Raft election timeout, most.
+    /// Maximum Raft election timeout.
     pub election_max: Duration,
-    /// K_soft: before the end of the lease, when the daemon stops answering as primary and asks
-    /// PostgreSQL to stop.
+    /// K_soft: how long before lease expiry the daemon stops answering as primary and stops
+    /// PostgreSQL.
     pub stop_soft: Duration,
-    /// K_hard: before the end of the lease, when the guard kills.
+    /// K_hard: how long before lease expiry the guard kills PostgreSQL.
     pub stop_hard: Duration,
-    /// S: how long before `D − K_soft` the leader suspects the holder and begins to seal.
+    /// S: how long before `D − K_soft` the leader suspects the holder and starts sealing standbys.
     pub suspect_early: Duration,
 }
 
-/// A named set of times.
+/// A named set of lease and Raft timings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Preset {
-    /// One quiet rack: D = 1.25 s.
+    /// For a low-latency network, such as one rack: a 1.25 s lease.
     Fast,
-    /// The default: D = 3 s.
+    /// The default: a 3 s lease.
     Lan,
-    /// Between sites: D = 12 s.
+    /// For clusters that span sites: a 12 s lease.
     Wan,
 }
 
 impl Preset {
-    /// The times of this preset. Source: table in DESIGN section 6.
+    /// The timing of this preset.
     pub fn times(self) -> LeaseTimes {
         let ms = Duration::from_millis;
         match self {
@@ -104,7 +104,8 @@ impl Preset {
             Preset::Lan => LeaseTimes {
                 lease: ms(3000),
                 renew: ms(250),
-                // One and a half of it is a little over half a renewal: an idle leader sends one heartbeat between two.
+                // 1.5 heartbeats are just over half a renewal interval, so an idle leader sends one
+                // heartbeat between two renewals.
                 heartbeat: ms(87),
                 election_min: ms(200),
                 election_max: ms(390),
@@ -125,7 +126,7 @@ impl Preset {
         }
     }
 
-    /// The word in settings.
+    /// The name used in settings.
     pub fn word(self) -> &'static str {
         match self {
             Preset::Fast => "fast",
@@ -142,18 +143,19 @@ impl FromStr for Preset {
         [Preset::Fast, Preset::Lan, Preset::Wan]
             .into_iter()
             .find(|preset| preset.word() == text)
-            .ok_or_else(|| format!("`{text}` is no preset (fast, lan or wan)"))
+            .ok_or_else(|| format!("invalid preset `{text}` (expected fast, lan or wan)"))
     }
 }
 
 impl LeaseTimes {
-    /// E: the longest time one Raft election takes without a network: `2·max + 1.5·heartbeat`.
+    /// E: the maximum duration of one Raft election, excluding network delay: `2·max +
+    /// 1.5·heartbeat`.
     pub fn election(&self) -> Duration {
         self.election_max * 2 + self.heartbeat * 3 / 2
     }
 
-    /// How long the holder's daemon may be away before the leader revokes: `D − K_soft − S − 2R −
-    /// 1.5·heartbeat`. Source: DESIGN section 2.
+    /// How long the primary's daemon may be down before the leader revokes the lease: `D − K_soft −
+    /// S − 2R − 1.5·heartbeat`.
     pub fn daemon_may_be_away(&self) -> Duration {
         self.lease
             .saturating_sub(self.stop_soft)
@@ -162,64 +164,65 @@ impl LeaseTimes {
             .saturating_sub(self.heartbeat * 3 / 2)
     }
 
-    /// Base older than this: revoke and begin to seal. `D − K_soft − S`.
+    /// The time without a renewal after which the leader revokes and starts sealing: `D − K_soft −
+    /// S`.
     pub fn suspect_after(&self) -> Duration {
         self.lease
             .saturating_sub(self.stop_soft)
             .saturating_sub(self.suspect_early)
     }
 
-    /// Every relation between these numbers that does not hold, each as a sentence.
+    /// Returns one message for each violated timing constraint.
     pub fn problems(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut messages = Vec::new();
         let need = self.election() * 2 + self.renew * 3;
         let have = self.lease.saturating_sub(self.stop_soft);
         if have < need {
-            found.push(format!(
-                "lease - stop_soft is {have:?}, but a healthy primary would stop itself during a \
-                 Raft election unless it is at least 2 elections and 3 renewals: {need:?}"
+            messages.push(format!(
+                "lease - stop_soft is {have:?} but must cover 2 elections and 3 renewals \
+                 ({need:?}), or a healthy primary would stop during a Raft election"
             ));
         }
         if self.stop_hard >= self.stop_soft {
-            found.push("stop_hard must be less than stop_soft".to_owned());
+            messages.push("stop_hard must be less than stop_soft".to_owned());
         }
         if self.stop_hard < Duration::from_millis(100) {
-            found.push("stop_hard must be at least 100ms: the guard needs that to kill".to_owned());
+            messages.push("stop_hard must be at least 100ms, to give the guard time to kill PostgreSQL".to_owned());
         }
         if self.election_min >= self.election_max {
-            found.push("election_min must be less than election_max".to_owned());
+            messages.push("election_min must be less than election_max".to_owned());
         }
         if self.heartbeat >= self.election_min {
-            found.push("heartbeat must be less than election_min".to_owned());
+            messages.push("heartbeat must be less than election_min".to_owned());
         }
         if self.lease < Duration::from_secs(1) {
-            found.push("lease must be at least 1s".to_owned());
+            messages.push("lease must be at least 1s".to_owned());
         }
         if self.renew.is_zero() || self.heartbeat.is_zero() {
-            found.push("renew and heartbeat must not be zero".to_owned());
+            messages.push("renew and heartbeat must not be zero".to_owned());
         }
-        found
+        messages
     }
 }
 
-/// The member's side: what it may still do under the epoch it holds.
+/// The lease as seen by the member that holds it.
 ///
-/// Changed by the lease thread only. `valid_until` belongs to one epoch and one boot.
+/// Only the lease thread changes it. `valid_until` applies to one epoch and one boot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Holder {
-    /// The epoch of `valid_until`.
+    /// The epoch that `valid_until` applies to.
     pub epoch: Epoch,
-    /// End of the lease on this host's clock.
+    /// The lease expiry on this host's clock.
     pub valid_until: Moment,
-    /// When the newest confirmed renewal was sent.
+    /// When the latest confirmed renewal was sent.
     pub renewed_at: Moment,
 }
 
 impl Holder {
-    /// Takes a confirmed renewal: sent at `sent`, answered with the lease length `lease`.
+    /// Records a renewal that was sent at `sent` and confirmed with the lease length `lease`.
     ///
-    /// An answer for an older epoch changes nothing. A newer epoch starts from nothing: an older
-    /// epoch's time is never carried over.
+    /// A reply for an older epoch is ignored. A newer epoch resets the lease: remaining time is
+    /// never carried over between epochs.
     pub fn confirmed(&mut self, epoch: Epoch, sent: Moment, lease: Duration) {
         if epoch < self.epoch {
             return;
@@ -234,7 +237,8 @@ impl Holder {
         self.renewed_at = self.renewed_at.max(sent);
     }
 
-    /// Drops the lease at once: refused, revoked, or a hidden pause was noticed.
+    /// Drops the lease immediately, after a refusal, a revocation or a host pause that the clock
+    /// missed.
     pub fn drop_lease(&mut self) {
         self.valid_until = Moment::default();
     }
@@ -244,28 +248,29 @@ impl Holder {
         epoch == self.epoch && now < self.valid_until.before(times.stop_soft)
     }
 
-    /// Whether PostgreSQL may be promoted under `epoch`: may serve, and the renewal that says so is
-    /// not older than 2R. Source: DESIGN section 6, "A Grant carries no time".
+    /// Whether PostgreSQL may be promoted in `epoch`: the member may serve, and its latest renewal
+    /// is at most two renewal intervals old. A grant has no expiry of its own, so this check is
+    /// what stops a late promotion.
     pub fn may_promote(&self, epoch: Epoch, now: Moment, times: &LeaseTimes) -> bool {
         self.may_serve(epoch, now, times) && now.since(self.renewed_at) <= times.renew * 2
     }
 }
 
-/// A Raft vote as the granter keys on it: term *and* node, because two nodes can lead in the same
-/// term number.
+/// A Raft vote. It includes the node as well as the term, because two nodes can lead in the same
+/// term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaderVote {
     /// Raft term.
     pub term: u64,
-    /// The node that leads.
+    /// The leader's node id.
     pub node: u64,
 }
 
-/// The leader's side: from when on another member may be granted.
+/// The lease as seen by the Raft leader: determines when it may be granted to another member.
 ///
-/// Lives beside the state machine and is changed in one critical section with the applying of
-/// entries. Time is *credited*: a jump of the clock forwards counts for at most twice the tick
-/// (never below 100 ms), a step back for nothing [E5].
+/// It is updated in the same critical section that applies log entries. Elapsed time is *credited*
+/// tick by tick: a forward clock jump counts for at most two ticks (or 100 ms, if that is more),
+/// and a backward step counts as zero.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Granter {
     last_reading: Moment,
@@ -278,7 +283,7 @@ pub struct Granter {
 }
 
 impl Granter {
-    /// A process that has just started, at `now`.
+    /// The state of a process that started at `now`.
     pub fn started(now: Moment) -> Granter {
         Granter {
             last_reading: now,
@@ -291,16 +296,17 @@ impl Granter {
         }
     }
 
-    /// Lets time pass up to `now`; `tick` is how often this is called at least.
+    /// Credits the time elapsed up to `now`. `tick` is the maximum interval between calls.
     pub fn pass(&mut self, now: Moment, tick: Duration) {
         let cap = (tick * 2).max(LEAST_CREDIT);
         self.credited += now.since(self.last_reading).min(cap);
         self.last_reading = now;
     }
 
-    /// This process leads under `vote` since now. `lease` is the larger of D and D_prev.
+    /// Records that this process became leader under `vote`. `lease` is the longer of the current
+    /// and the previous lease length.
     ///
-    /// Called for every new vote, also when the role "leader" was never seen to be lost in between.
+    /// Must be called for every new vote, even if no loss of leadership was observed in between.
     pub fn lead(&mut self, vote: LeaderVote, lease: Duration) {
         if self.leading == Some(vote) {
             return;
@@ -311,15 +317,18 @@ impl Granter {
         self.may_grant_at = self.may_grant_at.max(self.credited + wait_for(lease));
     }
 
-    /// This process does not lead.
+    /// Records that this process is not the leader.
     pub fn follow(&mut self) {
         self.leading = None;
         self.is_ready = false;
     }
 
-    /// An entry proposed by this process under `vote` is committed and applied here. `lease` is the
-    /// larger of D and D_prev as applied now: at the election an entry that makes D longer may not
-    /// have been applied yet, and an older leader may have answered with it.
+    /// Records that an entry proposed by this process under `vote` was committed and applied
+    /// locally.
+    ///
+    /// `lease` is the longer of the current and the previous lease length as applied now. An entry
+    /// that lengthens the lease may have been unapplied at the election, although an earlier leader
+    /// had already confirmed renewals with it.
     pub fn ready(&mut self, vote: LeaderVote, lease: Duration) {
         if self.leading == Some(vote) && !self.is_ready {
             self.is_ready = true;
@@ -327,55 +336,57 @@ impl Granter {
         }
     }
 
-    /// Whether this process leads under `vote` and may answer and decide.
+    /// Whether this process leads under `vote` and may confirm renewals and make decisions.
     pub fn is_ready(&self, vote: LeaderVote) -> bool {
         self.is_ready && self.leading == Some(vote)
     }
 
-    /// A renewal was confirmed and is being answered with `lease`: moves the base.
+    /// Records a renewal confirmed with the length `lease`, which restarts the wait.
     pub fn confirm(&mut self, lease: Duration) {
         self.base = self.credited;
         self.may_grant_at = self.may_grant_at.max(self.credited + wait_for(lease));
     }
 
-    /// A Grant was committed or applied here.
+    /// Records that a grant was committed or applied locally.
     pub fn granted(&mut self) {
         self.last_grant = Some(self.credited);
     }
 
-    /// How long since the base moved: this process's start, its vote, its last confirmation.
+    /// The time since the latest of: process start, becoming leader, and the last confirmed
+    /// renewal.
     pub fn base_age(&self) -> Duration {
         self.credited.saturating_sub(self.base)
     }
 
-    /// How long since the latest Grant was committed or applied here, if any was.
+    /// The time since the latest grant was committed or applied locally, if any.
     pub fn grant_age(&self) -> Option<Duration> {
         self.last_grant.map(|at| self.credited.saturating_sub(at))
     }
 
-    /// Whether every lease that may be out has run out.
+    /// Whether every lease that may be outstanding has expired.
     pub fn lease_waited_out(&self) -> bool {
         self.credited >= self.may_grant_at
     }
 
-    /// How long until [`Granter::lease_waited_out`].
+    /// The time remaining until [`Granter::lease_waited_out`].
     pub fn wait_left(&self) -> Duration {
         self.may_grant_at.saturating_sub(self.credited)
     }
 
-    /// When to revoke: the base is older than `D − K_soft − S` *and* at least 4R have passed since
-    /// the latest Grant. Source: DESIGN section 6, "When".
+    /// Whether to revoke the lease: [`Granter::base_age`] exceeds [`LeaseTimes::suspect_after`],
+    /// and at least four renewal intervals have passed since the latest grant.
     pub fn suspects(&self, times: &LeaseTimes) -> bool {
         self.base_age() > times.suspect_after()
             && self.grant_age().is_none_or(|age| age >= times.renew * 4)
     }
 
-    /// Whether W(`lease`) has passed since this process began to lead; used to clear D_prev.
+    /// Whether [`wait_for`]`(lease)` has elapsed since the stamp `since`. Used to clear the
+    /// previous lease length.
     pub fn has_led_for(&self, since: Duration, lease: Duration) -> bool {
         self.credited.saturating_sub(since) >= wait_for(lease)
     }
 
-    /// Time credited since the process started; a stamp for [`Granter::has_led_for`].
+    /// The time credited since process start, for use with [`Granter::has_led_for`].
     pub fn stamp(&self) -> Duration {
         self.credited
     }
@@ -414,7 +425,7 @@ mod tests {
         assert_eq!(
             holder.valid_until,
             Moment(Duration::from_secs(103)),
-            "never backwards"
+            "the expiry never moves backwards"
         );
         assert!(holder.may_serve(Epoch(1), Moment(Duration::from_millis(102_599)), &times));
         assert!(!holder.may_serve(Epoch(1), Moment(Duration::from_millis(102_600)), &times));

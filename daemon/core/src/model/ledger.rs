@@ -1,6 +1,7 @@
-//! The ledger: which epoch opened which timeline, where; and how positions are compared by it.
+//! The timeline ledger: records which epoch created each timeline and where it forked.
 //!
-//! Positions are never compared by LSN alone: a dead branch may be longer [hazards B6].
+//! WAL positions are compared through the ledger, never by LSN alone, because an abandoned timeline
+//! can be longer than the current one.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,41 +10,42 @@ use super::ids::{Incarnation, MemberName};
 use super::lsn::Lsn;
 use super::timeline::TimelineId;
 
-/// One reign's timeline.
+/// The timeline of one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LedgerEntry {
-    /// The reign.
+    /// The epoch.
     pub epoch: Epoch,
-    /// Its primary.
+    /// The epoch's primary.
     pub member: MemberName,
-    /// The life of that primary's data directory.
+    /// The incarnation of that primary's data directory.
     pub incarnation: Incarnation,
-    /// The timeline given to it.
+    /// The timeline allocated to the epoch.
     pub timeline: TimelineId,
-    /// The timeline its WAL was on when it was granted.
+    /// The primary's timeline at the time of the grant.
     pub parent: TimelineId,
-    /// The end of its WAL when it was granted.
+    /// The primary's end of WAL at the time of the grant.
     pub start: Lsn,
-    /// Where the new timeline began, told by `Promoted`; equals `start` except after a
-    /// `--single` run.
+    /// The fork LSN reported by `Promoted`. It equals `start` except after a `postgres --single`
+    /// run.
     pub fork: Option<Lsn>,
 }
 
 impl LedgerEntry {
-    /// Where this timeline leaves its parent, as far as is known.
+    /// The LSN at which this timeline forks from its parent, or `start` if that is not yet
+    /// reported.
     pub fn fork(&self) -> Lsn {
         self.fork.unwrap_or(self.start)
     }
 }
 
-/// Every timeline of this cluster. Grows by Grant; `fork` is filled in by Promoted.
+/// Every timeline of this cluster. `Grant` adds an entry and `Promoted` sets its `fork`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ledger {
-    /// The timeline the cluster was born or adopted on; belongs to epoch 0.
+    /// The timeline on which the cluster was initialized or adopted. It belongs to epoch 0.
     pub base: TimelineId,
-    /// One entry a Grant, oldest first.
+    /// One entry per grant, oldest first.
     pub entries: Vec<LedgerEntry>,
 }
 
@@ -56,31 +58,31 @@ impl Default for Ledger {
     }
 }
 
-/// A position that can be ordered: first by the epoch of its timeline, then by LSN.
+/// A WAL position, ordered first by the epoch of its timeline and then by LSN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// The epoch that opened the timeline.
+    /// The epoch that created the timeline.
     pub epoch: Epoch,
-    /// The end of WAL on it.
+    /// The end of WAL on that timeline.
     pub end: Lsn,
 }
 
-/// How a member's WAL relates to the line of a timeline.
+/// How a member's WAL relates to the history of a target timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
-    /// Its WAL is a prefix of that line, or on its newest timeline.
+    /// The WAL is a prefix of the target's history, or is on the target timeline itself.
     OnLine,
-    /// Its WAL has left that line: it must be rewound to `fork` or cloned.
+    /// The WAL has diverged: the member must be rewound to `fork` or re-cloned.
     Diverged {
-        /// The last position both have.
+        /// The last common LSN.
         fork: Lsn,
     },
-    /// The ledger does not know its timeline.
+    /// The member's timeline is not in the ledger.
     Unknown,
 }
 
 impl Ledger {
-    /// The entry that opened `timeline`.
+    /// The entry that created `timeline`.
     pub fn entry(&self, timeline: TimelineId) -> Option<&LedgerEntry> {
         self.entries.iter().find(|entry| entry.timeline == timeline)
     }
@@ -90,7 +92,7 @@ impl Ledger {
         self.entries.iter().find(|entry| entry.epoch == epoch)
     }
 
-    /// The highest timeline ever given.
+    /// The highest timeline ever allocated.
     pub fn highest(&self) -> TimelineId {
         self.entries
             .iter()
@@ -100,7 +102,8 @@ impl Ledger {
             .max(self.base)
     }
 
-    /// Orders (timeline, LSN); `None` when the timeline is not in the ledger.
+    /// Converts a timeline and LSN to a [`Position`]. Returns `None` if the timeline is not in the
+    /// ledger.
     pub fn position(&self, timeline: TimelineId, end: Lsn) -> Option<Position> {
         if timeline == self.base {
             return Some(Position {
@@ -114,7 +117,7 @@ impl Ledger {
         })
     }
 
-    /// Whether WAL that ends at (`timeline`, `end`) is a prefix of the line of timeline `target`.
+    /// How WAL that ends at (`timeline`, `end`) relates to the history of timeline `target`.
     pub fn relation(&self, timeline: TimelineId, end: Lsn, target: TimelineId) -> Relation {
         if self.position(timeline, end).is_none() {
             return Relation::Unknown;
@@ -137,8 +140,7 @@ impl Ledger {
             .map_or(Relation::Unknown, |fork| Relation::Diverged { fork })
     }
 
-    /// Where the lines of two timelines part, when neither is an ancestor of the other or `left` is
-    /// a descendant of `right`.
+    /// The LSN at which two timelines diverge. `left` must not be an ancestor of `right`.
     fn common_ancestor(&self, left: TimelineId, right: TimelineId) -> Option<Lsn> {
         let right_line = self.line(right);
         let mut child = left;
@@ -155,8 +157,7 @@ impl Ledger {
         None
     }
 
-    /// The timelines that lead to `target`, newest first, each with where it was left (none for
-    /// `target` itself).
+    /// `target` and its ancestors, newest first, each with its switch point (`None` for `target`).
     pub fn line(&self, target: TimelineId) -> Vec<(TimelineId, Option<Lsn>)> {
         let mut line = vec![(target, None)];
         let mut child = target;
@@ -167,8 +168,8 @@ impl Ledger {
         line
     }
 
-    /// The timelines that lead to `timeline`, newest first, whose WAL behind `fork` is none of the line
-    /// of `target`.
+    /// `timeline` and its ancestors, newest first, except those on which the history of `target`
+    /// continues after `fork`.
     pub fn left_behind(
         &self,
         timeline: TimelineId,
@@ -176,12 +177,12 @@ impl Ledger {
         fork: Lsn,
     ) -> Vec<TimelineId> {
         let followed = self.line(target);
-        let goes_on = |it: TimelineId| {
-            let found = followed.iter().find(|(timeline, _)| *timeline == it);
+        let continues = |id: TimelineId| {
+            let found = followed.iter().find(|(timeline, _)| *timeline == id);
             found.is_some_and(|(_, end)| end.is_none_or(|end| end > fork))
         };
-        let own = self.line(timeline).into_iter().map(|(it, _)| it);
-        own.filter(|it| !goes_on(*it)).collect()
+        let own = self.line(timeline).into_iter().map(|(id, _)| id);
+        own.filter(|id| !continues(*id)).collect()
     }
 }
 
@@ -215,12 +216,12 @@ mod tests {
         };
         let left = |timeline, target, fork| {
             let left = ledger.left_behind(TimelineId(timeline), TimelineId(target), Lsn(fork));
-            left.into_iter().map(|it| it.0).collect::<Vec<_>>()
+            left.into_iter().map(|id| id.0).collect::<Vec<_>>()
         };
-        assert_eq!(left(2, 3, 300), [2, 1], "it went on behind the fork");
-        assert_eq!(left(4, 3, 300), [4, 2, 1], "a branch of what was left");
-        assert_eq!(left(3, 5, 300), [3, 1], "the new line goes on with 2");
-        assert_eq!(left(5, 4, 500), [5, 2, 1], "the new line goes on with 4");
+        assert_eq!(left(2, 3, 300), [2, 1], "continued after the fork");
+        assert_eq!(left(4, 3, 300), [4, 2, 1], "branch of an abandoned timeline");
+        assert_eq!(left(3, 5, 300), [3, 1], "the target history continues on timeline 2");
+        assert_eq!(left(5, 4, 500), [5, 2, 1], "the target history continues on timeline 4");
     }
 
     #[test]
@@ -253,7 +254,7 @@ mod tests {
         assert_eq!(
             ledger.relation(TimelineId(4), Lsn(200), TimelineId(2)),
             Relation::Diverged { fork: Lsn(150) },
-            "a descendant has left its ancestor's line"
+            "a descendant has diverged from its ancestor"
         );
         assert_eq!(
             ledger.relation(TimelineId(9), Lsn(1), main),

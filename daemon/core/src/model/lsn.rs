@@ -5,9 +5,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A byte position in the write-ahead log. Always say which one: receive, flush, replay, end of WAL.
+/// A byte position in the write-ahead log, counted from the start of the cluster's WAL.
 ///
-/// Unit: bytes since the beginning of the cluster's WAL.
+/// Fields of this type should state which position they hold: receive, flush, replay or end of WAL.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -18,7 +18,7 @@ impl Lsn {
     /// The invalid position `0/0`.
     pub const ZERO: Lsn = Lsn(0);
 
-    /// How many bytes `self` lies behind `ahead`; 0 when it is not behind.
+    /// The number of bytes by which `self` lags `ahead`, or 0 if it does not lag.
     pub fn bytes_behind(self, ahead: Lsn) -> u64 {
         ahead.0.saturating_sub(self.0)
     }

@@ -1,23 +1,23 @@
-//! Maintenance of one member: for a while nothing is entrusted to it.
+//! Maintenance mode of a single member.
 
 use serde::{Deserialize, Serialize};
 
 use super::member::Tags;
 
-/// A member that may be taken away at any moment. It streams on while it is there.
+/// A maintenance window. The member may go down at any time, and keeps streaming while it is up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Maintenance {
-    /// Who asked, and why.
+    /// The actor and the reason.
     pub by: String,
-    /// Since when, Unix milliseconds of the proposer's clock. Display only.
+    /// The start time, in Unix milliseconds on the proposer's clock. Display only.
     pub since_unix_ms: u64,
-    /// Until when, Unix milliseconds; it ends by itself then.
+    /// When maintenance ends automatically, in Unix milliseconds.
     pub until_unix_ms: u64,
 }
 
 impl Maintenance {
-    /// The tags of a member meanwhile: it confirms no commit, is not promoted, and gets no new readers.
+    /// Returns the effective tags during maintenance: `nosync`, `nofailover` and `noloadbalance`.
     pub fn over(announced: &Tags) -> Tags {
         Tags {
             nofailover: true,

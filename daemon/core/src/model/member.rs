@@ -1,4 +1,4 @@
-//! A member as Raft knows it, and what it last told about itself.
+//! A member's replicated record, and the status report that it sends to the leader.
 
 use std::collections::BTreeMap;
 
@@ -18,17 +18,17 @@ use super::postgres::PostgresStatus;
 use super::slots::SlotReport;
 use super::timeline::TimelineId;
 
-/// Whether a member has a PostgreSQL.
+/// Whether a member runs PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberKind {
     /// Votes and keeps a copy of the data.
     Database,
-    /// Votes only; never in a rule.
+    /// Only votes, and is never in a sync quorum.
     Witness,
 }
 
-/// Where a member listens, each as `host:port`.
+/// A member's addresses, each as `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Addresses {
@@ -38,30 +38,30 @@ pub struct Addresses {
     pub http: String,
     /// PostgreSQL, as clients and standbys reach it. Empty for a witness.
     pub postgres: String,
-    /// A pooler beside it that clients are to go through; empty where there is none.
+    /// The connection pooler that clients should use. Empty if there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub proxy: String,
 }
 
-/// What an operator says about a member, in its config file.
+/// A member's tags, as set in its config file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tags {
-    /// Never promoted.
+    /// The member is never promoted.
     pub nofailover: bool,
-    /// Higher is preferred among equals; 0 is the same as `nofailover`; default 1.
+    /// Among equal candidates, the highest priority is promoted. 0 means `nofailover`. Default: 1.
     pub failover_priority: Option<u32>,
-    /// Answers 503 on replica paths.
+    /// The member returns 503 on the replica health check paths.
     pub noloadbalance: bool,
-    /// Preferred source of a clone.
+    /// The member is a preferred clone source.
     pub clonefrom: bool,
-    /// Never a sync standby.
+    /// The member is never a synchronous standby.
     pub nosync: bool,
-    /// Higher confirms first: lower ones are in the rule only when there are too few above them. 0
-    /// is the same as `nosync`; default 1.
+    /// Standbys with a lower priority join the sync quorum only if there are too few with a higher
+    /// one. 0 means `nosync`. Default: 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_priority: Option<u32>,
-    /// Any other tag, for `tag_*` filters and people; and `replicatefrom`, see `cascade`.
+    /// All other tags: those for `tag_*` filters and display, and `replicatefrom` (see `cascade`).
     pub custom: BTreeMap<String, String>,
 }
 
@@ -91,55 +91,56 @@ impl Tags {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
-    /// Its Raft id; a replaced member has a new one.
+    /// The Raft node id. A replaced member gets a new one.
     pub node: NodeId,
     /// Database or witness.
     pub kind: MemberKind,
-    /// Where it listens; HTTP and PostgreSQL are empty until it first announced itself.
+    /// The member's addresses. HTTP and PostgreSQL are empty until it first announces itself.
     pub addresses: Addresses,
-    /// Its tags as last announced.
+    /// The last announced tags.
     pub tags: Tags,
-    /// The life of its data directory, as last announced.
+    /// The last announced incarnation of its data directory.
     pub incarnation: Option<Incarnation>,
-    /// An id given by `members replace` whose store has not joined the voters yet; `node` stays the
-    /// voter until the swap is done.
+    /// The node id assigned by `members replace`, until it becomes a voter. `node` remains the
+    /// voter until the swap completes.
     #[serde(default)]
     pub joining: Option<NodeId>,
 }
 
-/// A member's claim that its WAL cannot grow under an older epoch, and how far it reaches. Valid
-/// for its target epoch and incarnation only [model-durability H10].
+/// A member's seal: its guarantee to accept no more WAL from older epochs, with its end of WAL.
+/// Valid only for this target epoch and incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SealReport {
-    /// Who.
+    /// The sealed member.
     pub member: MemberName,
-    /// The life of its data directory.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// The epoch it will next acknowledge WAL for; its durable promise is at least this.
+    /// The next epoch whose WAL it will acknowledge. Its persisted `min_epoch` is at least this.
     pub target: Epoch,
     /// The last timeline in its WAL.
     pub timeline: TimelineId,
-    /// The proven end of its WAL.
+    /// The verified end of its WAL.
     pub end: Lsn,
-    /// Whether its PostgreSQL runs, in recovery, at the end of WAL. `false`: stopped, end read from disk.
+    /// Whether PostgreSQL is running in recovery at the end of WAL. If `false`, it is stopped and
+    /// the end was read from disk.
     pub is_running: bool,
 }
 
-/// A durable write probe's last result. Unit: milliseconds.
+/// The latest result of a durable write probe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
-    /// How long ago the last success was.
+    /// Milliseconds since the last success.
     pub last_ok_age_ms: u64,
-    /// How long that one took.
+    /// The duration of that success, in milliseconds.
     pub took_ms: u64,
-    /// Whether an attempt is over its limit now.
+    /// Whether the current attempt has exceeded its time limit.
     pub is_stuck: bool,
     /// Whether the last attempt failed with an error (EIO, no space).
     pub has_failed: bool,
 }
 
-/// What a member's daemon knows of its own health besides PostgreSQL's state.
+/// A member's health, apart from the state of PostgreSQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
     /// Write + fdatasync on the data volume.
@@ -150,56 +151,59 @@ pub struct Health {
     pub commit: Option<Probe>,
     /// Free bytes on the data volume.
     pub free_bytes: Option<u64>,
-    /// This primary's commits were looked at: the next three say something.
+    /// Whether commits on this primary were checked, so that the next three fields are meaningful.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub commits_watched: bool,
-    /// What lowers `synchronous_commit` on this primary below what the mode promises, a line each.
+    /// Settings that lower `synchronous_commit` on this primary below what the mode guarantees, one
+    /// per entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub commit_overrides: Vec<String>,
-    /// Commits on this primary whose wait for a confirmation was cancelled, since its daemon started.
+    /// Number of commits on this primary whose wait for a synchronous standby was cancelled, since
+    /// the daemon started.
     #[serde(default)]
     pub cancelled_waits: u64,
-    /// Connections ended on this primary that confirmed commits and were no member's standby, since its
-    /// daemon started.
+    /// Number of terminated connections that acknowledged commits on this primary but belonged to
+    /// no member, since the daemon started.
     #[serde(default)]
     pub strangers_ended: u64,
-    /// What takes effect with the next start; none: not known yet.
+    /// Changes that require a restart, or `None` if not yet known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<Pending>,
-    /// Its server could not start with some parameters, and runs with those it had before.
+    /// Set if PostgreSQL failed to start with new parameters and runs with the previous ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<Refusal>,
-    /// How far the archive of this primary is, when it archives.
+    /// WAL archiving progress, if this is a primary that archives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveReport>,
-    /// What it has found in the archive, if it was this member that looked.
+    /// The result of the archive audit, if this member ran it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit: Option<ArchiveAudit>,
-    /// Its replication slots, and the permanent ones that are missing.
+    /// The member's replication slots, and any missing permanent slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slots: Vec<SlotReport>,
-    /// It has a repository of backups.
+    /// Whether a backup repository is configured.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_repository: bool,
-    /// Only a primary can take a backup into it.
+    /// Whether only a primary can back up to that repository.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backs_up_primary_only: bool,
-    /// It can read what it stores there: nothing is encrypted, or it has a key.
+    /// Whether the member can read the repository: it is unencrypted, or the member has a key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_repository: bool,
-    /// Its version knows the catalogue of backups.
+    /// Whether the member's version supports the backup catalog.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub knows_catalogue: bool,
-    /// It keeps what it had before the cluster was restored, whole, of this restore.
+    /// The restore for which the member keeps an intact pre-restore data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeps_aside: Option<RequestId>,
-    /// Its server is about to be stopped, as it was told to leave.
+    /// Whether PostgreSQL is about to stop because the member was asked to leave.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,
-    /// How its host sorts text; none: not known yet, or its PostgreSQL does not tell.
+    /// The host's collation versions, or `None` if they are not yet known or PostgreSQL reports
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collations: Option<Collations>,
-    /// How far the copy is that it makes for a restore of the cluster, as a sentence.
+    /// A description of the progress of the copy that the member is making for a cluster restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<String>,
     /// The latest result of each check, by its name, such as `replication-login`.
@@ -255,14 +259,14 @@ impl Health {
     }
 }
 
-/// What a running server would have with a new start.
+/// The changes that a running server would pick up at a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
-    /// The start of the postmaster that was asked, Unix milliseconds: nothing is said of any other.
+    /// The start time of the postmaster that this applies to, in Unix milliseconds.
     pub of_unix_ms: u64,
-    /// By name.
+    /// The pending changes, ordered by name.
     pub what: Vec<PendingRestart>,
-    /// What it runs with of the parameters that recovery does not lower.
+    /// The running values of the parameters that a standby must not set lower than its primary.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub runs_with: BTreeMap<String, u32>,
 }
@@ -280,41 +284,41 @@ impl MemberReport {
             .is_some_and(IntegrityReport::is_confirmed_corrupt)
     }
 
-    /// What takes effect with the next start of the server that runs here; nothing when none does, or when
-    /// that is not known yet.
+    /// The changes that require a restart of the running server. Empty if no server is running or
+    /// they are not yet known.
     pub fn pending_restart(&self) -> &[PendingRestart] {
         let started = match &self.postgres {
             PostgresStatus::Primary(primary) => primary.started_unix_ms,
             PostgresStatus::Standby(standby) => standby.started_unix_ms,
             _ => return &[],
         };
-        let known = self.health.pending_restart.as_ref();
-        known
-            .filter(|known| known.of_unix_ms == started)
-            .map_or(&[], |known| &known.what)
+        let pending = self.health.pending_restart.as_ref();
+        pending
+            .filter(|pending| pending.of_unix_ms == started)
+            .map_or(&[], |pending| &pending.what)
     }
 }
 
-/// The name under which a newer installed minor version waits for a restart.
+/// The name of the pending change that represents a newer installed minor version.
 pub const SERVER_VERSION: &str = "server_version";
 
-/// One thing that takes effect with the next start.
+/// One change that requires a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRestart {
     /// A parameter, or `server_version` when a newer minor version is installed.
     pub name: String,
-    /// As it is.
+    /// The running value.
     pub from: String,
-    /// As it will be.
+    /// The value after a restart.
     pub to: String,
-    /// WAL has recorded more, and recovery refuses less: the primary must record it first, when it is
-    /// restarted in place; a start of a standby alone changes nothing [L1].
+    /// Whether the WAL records a higher value, which recovery refuses to lower. The primary must
+    /// first record the new value in an in-place restart; restarting only a standby has no effect.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_held: bool,
 }
 
 impl PendingRestart {
-    /// More of what a standby must not have less of than its primary.
+    /// Whether this raises a parameter that a standby must not set lower than its primary.
     pub fn raises(&self) -> bool {
         let number = |text: &str| text.parse::<u32>().ok();
         NEEDED_BY_RECOVERY.contains(&self.name.as_str()) && number(&self.to) > number(&self.from)
@@ -327,127 +331,129 @@ impl std::fmt::Display for PendingRestart {
     }
 }
 
-/// A start that failed because of parameters.
+/// A PostgreSQL start that failed because of its parameters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// Every parameter that differs from the last start that went well.
+    /// Every parameter that differs from the last successful start.
     pub parameters: Vec<RefusedParameter>,
-    /// PostgreSQL's own words.
+    /// PostgreSQL's error message.
     pub why: String,
 }
 
-/// One parameter of a [`Refusal`].
+/// One parameter of a [`ParameterRefusal`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedParameter {
-    /// Its name.
+    /// The parameter name.
     pub name: String,
-    /// What it was to be; none: PostgreSQL's default.
+    /// The requested value, or `None` for PostgreSQL's default.
     pub wanted: Option<String>,
-    /// What it is; none: PostgreSQL's default.
+    /// The value in effect, or `None` for PostgreSQL's default.
     pub kept: Option<String>,
 }
 
 impl std::fmt::Display for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let value = |value: &Option<String>| value.clone().unwrap_or_else(|| "default".to_owned());
-        let each: Vec<String> = self
+        let assignments: Vec<String> = self
             .parameters
             .iter()
-            .map(|it| format!("{} = {}", it.name, value(&it.wanted)))
+            .map(|parameter| format!("{} = {}", parameter.name, value(&parameter.wanted)))
             .collect();
-        write!(f, "{}: {}", each.join(", "), self.why)
+        write!(f, "{}: {}", assignments.join(", "), self.why)
     }
 }
 
-/// How far the WAL of a primary is in the repository of backups.
+/// A primary's WAL archiving progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveReport {
-    /// The newest file that is there; none since its daemon started or it became primary.
+    /// The latest archived file. `None` if none was archived since daemon start or promotion.
     pub newest: Option<String>,
-    /// Everything committed before this moment of the primary's clock is there; none when that is not
-    /// known yet. Unix time in milliseconds.
+    /// All commits before this time are archived, in Unix milliseconds on the primary's clock.
+    /// `None` if not yet known.
     pub recoverable_unix_ms: Option<u64>,
-    /// How many files of WAL wait.
+    /// Number of WAL files waiting to be archived.
     pub waiting: u64,
-    /// Why the last attempt failed.
+    /// Set if the last attempt failed.
     pub failure: Option<ArchiveFailure>,
 }
 
-/// What keeps a primary from archiving.
+/// An ongoing WAL archiving failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveFailure {
-    /// As the last attempt ended.
+    /// The error of the last attempt.
     pub why: String,
-    /// Since when none succeeded. Unix time in milliseconds.
+    /// When attempts started failing, in Unix milliseconds.
     pub since_unix_ms: u64,
 }
 
-/// Long work a member is busy with.
+/// A long-running operation on a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Busy {
-    /// `initdb`, `clone`, `rewind`, …
+    /// The operation: `initdb`, `clone`, `rewind`, …
     pub with: String,
-    /// Since when, milliseconds.
+    /// The elapsed time, in milliseconds.
     pub for_ms: u64,
-    /// Bytes done and to do, when known.
+    /// Progress in bytes (done and to do), if known.
     pub bytes: Option<(u64, u64)>,
 }
 
-/// Everything a member tells the leader several times a second. An observation: never stored in
-/// the log.
+/// The status that a member sends to the leader several times a second. Never stored in the Raft
+/// log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
-    /// Who.
+    /// The reporting member.
     pub member: MemberName,
-    /// Its Raft id, as read from its store.
+    /// Its Raft node id, as read from its log store.
     pub node: NodeId,
-    /// Boot id and start counter of its daemon, so that a restart is seen.
+    /// The boot id and start counter of its daemon, used to detect restarts.
     pub daemon_start: String,
-    /// Version of its clusterd.
+    /// Its clusterd version.
     pub version: String,
-    /// Where it listens.
+    /// Its addresses.
     pub addresses: Addresses,
     /// Its tags.
     pub tags: Tags,
-    /// The life of its data directory, if it has one.
+    /// The incarnation of its data directory, if it has one.
     pub incarnation: Option<Incarnation>,
     /// System identifier of its data directory.
     pub system_identifier: Option<u64>,
-    /// Server version number, e.g. 150020; of the data directory's major when not running.
+    /// The server version number, such as 150020. Derived from the data directory's major version
+    /// if the server is not running.
     pub server_version: Option<u32>,
-    /// What its PostgreSQL is.
+    /// The state of its PostgreSQL server.
     pub postgres: PostgresStatus,
-    /// Its durable promise.
+    /// The persisted lowest epoch whose WAL it will acknowledge.
     pub min_epoch: Epoch,
-    /// The newest epoch whose Grant it has used up.
+    /// The latest epoch whose grant it has consumed.
     pub used: Epoch,
-    /// Its seal for `min_epoch`, when proven.
+    /// Its seal for `min_epoch`, once verified.
     pub seal: Option<SealReport>,
-    /// The guard has positively confirmed that no process of its PostgreSQL exists.
+    /// Whether the guard has verified that no PostgreSQL process exists.
     pub set_is_empty: bool,
-    /// Milliseconds of lease left, when it holds one.
+    /// The remaining lease time in milliseconds, if it holds the lease.
     pub lease_left_ms: Option<u64>,
     /// The index of the newest applied Raft entry.
     pub applied_index: u64,
-    /// Why this member could not be promoted now; empty when it could.
+    /// Why the member cannot be promoted now. Empty if it can.
     pub not_promotable: Vec<String>,
-    /// Probes.
+    /// Probe and check results.
     pub health: Health,
-    /// Long work, if any.
+    /// The long-running operation in progress, if any.
     pub busy: Option<Busy>,
-    /// Members this one has heard from lately.
+    /// The members that were recently reachable from this one.
     pub hears: Vec<MemberName>,
-    /// A switchover step done here: request and the flush LSN after draining.
+    /// The switchover for which this primary has drained its writers, with the flush LSN
+    /// afterwards.
     pub drained: Option<(RequestId, Lsn)>,
-    /// The newest restart, reload or reinit request carried out here.
+    /// The latest restart, reload or reinit request that this member completed.
     pub done_request: Option<RequestId>,
-    /// The newest epoch under which this primary has completed a checkpoint: only then can a
-    /// diverged member be rewound from it [D8].
+    /// The latest epoch in which this primary completed a checkpoint. pg_rewind can use it as a
+    /// source only after that checkpoint.
     #[serde(default)]
     pub checkpointed: Epoch,
-    /// Its commits and who confirms them, when it is a primary.
+    /// Its synchronous replication status, if it is a primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncReport>,
-    /// What its own loop last decided, as a sentence.
+    /// A description of the latest decision of its control loop.
     pub verdict: String,
 }

@@ -1,4 +1,4 @@
-//! Whom a promotion waits for: what the history last said of it.
+//! The members that a blocked failover is waiting for, as last recorded in the history.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Epoch, MemberName};
 
-/// Members that may have an acknowledged write, and are not there.
+/// Unreachable members that may hold an acknowledged write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MissingTold {
     /// The epoch that has ended.
     pub epoch: Epoch,
-    /// Who, all that were told of since then.
+    /// All members reported missing since that epoch ended.
     pub members: BTreeSet<MemberName>,
 }

@@ -1,4 +1,4 @@
-//! What is true ([`state`]) and what was seen ([`view`]).
+//! Data types: the replicated [`ClusterState`], the members' reports and the inputs of decisions.
 
 pub mod access;
 pub mod address;

@@ -1,43 +1,45 @@
-//! What was promised, and what was measured: how long without an answer (RTO), how many commits lost (RPO), how old
-//! the newest backup and the newest proof. Pure: the clock and the archive are arguments.
+//! Compares recovery objectives (RTO, RPO, backup age, verification age) with measured values.
+//!
+//! The caller passes in the current time and the archive's progress.
 
 use super::backup_run::{BackupOutcome, RunKind};
 use super::state::ClusterState;
 
-/// One promise.
+/// One recovery objective and its measurement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Objective {
-    /// Its name.
+    /// The objective's name.
     pub name: &'static str,
-    /// At most this; none: nothing is promised. Unit: milliseconds.
+    /// The configured limit in milliseconds, or `None` if it is not set.
     pub limit_ms: Option<u64>,
-    /// What was measured; none: nothing was yet. Unit: milliseconds.
+    /// The measured value in milliseconds, or `None` if there is no measurement yet.
     pub measured_ms: Option<u64>,
-    /// When that was measured; of an age: from when it counts. Unix milliseconds.
+    /// The time of the measurement or, for an age, the time that it counts from, in Unix
+    /// milliseconds.
     pub at_unix_ms: Option<u64>,
-    /// Since when it is breached; none: it is not, or it never was kept. Unix milliseconds.
+    /// When the breach began, in Unix milliseconds. `None` if the objective is met or never was.
     pub since_unix_ms: Option<u64>,
-    /// What was measured, in words; or why nothing was.
+    /// A description of what was measured, or of why there is no measurement.
     pub of: String,
-    /// Whether it is kept.
+    /// Whether the objective is met.
     pub verdict: Kept,
 }
 
-/// Whether a promise is kept.
+/// Whether an objective is met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kept {
-    /// It is.
+    /// The measured value is within the limit.
     Ok,
-    /// It is not.
+    /// The measured value exceeds the limit.
     Breached,
-    /// Nobody knows: nothing was measured yet. For an age it is a breach.
+    /// There is no measurement yet. Age objectives report `Breached` instead.
     NotMeasured,
-    /// Nothing is promised.
+    /// No limit is configured.
     NotSet,
 }
 
 impl Kept {
-    /// As it is printed.
+    /// The name shown in output.
     pub fn word(self) -> &'static str {
         match self {
             Kept::Ok => "ok",
@@ -48,61 +50,60 @@ impl Kept {
     }
 }
 
-/// What a verdict rests on.
 #[derive(Clone, Copy)]
 enum Measured {
-    /// Something took so long, and was over at that moment.
+    /// The duration of an operation, and its end time.
     Took { ms: u64, at_unix_ms: u64 },
-    /// What counts from that moment is older from one moment to the next.
+    /// An age, counted from this time.
     Since(u64),
 }
 
-/// All of them. `recoverable_unix_ms`: everything committed before it is in the repository.
+/// Evaluates all objectives. All commits before `recoverable_unix_ms` are in the repository.
 pub fn objectives(
     state: &ClusterState,
     recoverable_unix_ms: Option<u64>,
     now_unix_ms: u64,
 ) -> Vec<Objective> {
-    let promised = &state.settings.recovery;
+    let limits = &state.settings.recovery;
     let failover = last_failover(state);
     let restore = last_restore(state);
     let backup = state.stored_backup();
-    let proof = state.newest_success(RunKind::Verify);
-    let proven = proof.and_then(|run| run.ended()).map(|(at, _)| at);
+    let verification = state.newest_success(RunKind::Verify);
+    let verified_at = verification.and_then(|run| run.ended()).map(|(at, _)| at);
     vec![
         judge(
             "rto-failover",
-            promised.rto_ms,
-            failover.as_ref().map(|it| it.0),
-            failover.map_or_else(|| "no primary was lost".to_owned(), |it| it.1),
+            limits.rto_ms,
+            failover.as_ref().map(|result| result.0),
+            failover.map_or_else(|| "no failover has occurred".to_owned(), |result| result.1),
             Kept::NotMeasured,
             now_unix_ms,
         ),
         judge(
             "rto-restore",
-            promised.rto_ms,
-            restore.as_ref().map(|it| it.0),
+            limits.rto_ms,
+            restore.as_ref().map(|result| result.0),
             restore.map_or_else(
-                || "no verification of level start has come to an answer".to_owned(),
-                |it| it.1,
+                || "no verification at level start has completed a restore".to_owned(),
+                |result| result.1,
             ),
             Kept::NotMeasured,
             now_unix_ms,
         ),
         judge(
             "rpo-archive",
-            promised.rpo_ms,
+            limits.rpo_ms,
             recoverable_unix_ms.map(Measured::Since),
             match recoverable_unix_ms {
-                Some(_) => "the newest commit that is sure to be in the repository".to_owned(),
-                None => "how far the archive is is not known".to_owned(),
+                Some(_) => "latest commit known to be archived".to_owned(),
+                None => "archiving progress is unknown".to_owned(),
             },
             Kept::NotMeasured,
             now_unix_ms,
         ),
         judge(
             "backup-age",
-            promised.backup_age_ms,
+            limits.backup_age_ms,
             backup.map(|run| Measured::Since(run.began_unix_ms)),
             match backup.and_then(|run| run.ended()) {
                 Some((_, BackupOutcome::Stored { id, .. })) => id.clone(),
@@ -113,11 +114,11 @@ pub fn objectives(
         ),
         judge(
             "verification-age",
-            promised.verification_age_ms,
-            proven.map(Measured::Since),
-            match proof {
+            limits.verification_age_ms,
+            verified_at.map(Measured::Since),
+            match verification {
                 Some(run) => format!("by {}", run.taker),
-                None => "no scheduled verification was successful".to_owned(),
+                None => "no scheduled verification has succeeded".to_owned(),
             },
             Kept::Breached,
             now_unix_ms,
@@ -129,7 +130,7 @@ fn judge(
     name: &'static str,
     limit_ms: Option<u64>,
     measured: Option<Measured>,
-    of: String,
+    description: String,
     missing: Kept,
     now_unix_ms: u64,
 ) -> Objective {
@@ -157,34 +158,34 @@ fn judge(
         measured_ms,
         at_unix_ms,
         since_unix_ms,
-        of,
+        of: description,
         verdict,
     }
 }
 
-/// How long the newest failover took, from the revocation of the lost primary's epoch until the next one was open, by
-/// the clocks of those who led; when it was over; in words.
+/// The duration and description of the latest failover, from the revocation of the old epoch to the
+/// activation of the next, on the Raft leaders' clocks.
 fn last_failover(state: &ClusterState) -> Option<(Measured, String)> {
-    let mut over: Option<&super::state::HistoryEntry> = None;
+    let mut activation: Option<&super::state::HistoryEntry> = None;
     for entry in state.history.iter().rev() {
         match entry.what.as_str() {
-            "activated" => over = Some(entry),
-            // Planned: the old primary took part.
-            "released" => over = None,
+            "activated" => activation = Some(entry),
+            // A release means that the old primary took part, so this was planned.
+            "released" => activation = None,
             "revoked" => {
-                if let Some(over) = over {
-                    let took = over.at_unix_ms.saturating_sub(entry.at_unix_ms);
-                    let to = over.member.as_ref().map(ToString::to_string);
+                if let Some(activation) = activation {
+                    let took = activation.at_unix_ms.saturating_sub(entry.at_unix_ms);
+                    let to = activation.member.as_ref().map(ToString::to_string);
                     let to = to.unwrap_or_default();
-                    let words = format!(
-                        "the failover to {to}, epoch {}, from Revoke to open",
-                        over.epoch
+                    let description = format!(
+                        "failover to {to}, epoch {}, from lease revocation to accepting clients",
+                        activation.epoch
                     );
                     let measured = Measured::Took {
                         ms: took,
-                        at_unix_ms: over.at_unix_ms,
+                        at_unix_ms: activation.at_unix_ms,
                     };
-                    return Some((measured, words));
+                    return Some((measured, description));
                 }
             }
             _ => {}
@@ -193,21 +194,21 @@ fn last_failover(state: &ClusterState) -> Option<(Measured, String)> {
     None
 }
 
-/// How long the newest restore took that came to an answer.
+/// The duration and description of the latest verification restore that answered a query.
 fn last_restore(state: &ClusterState) -> Option<(Measured, String)> {
     state
         .backup_runs
         .iter()
         .rev()
         .find_map(|run| match run.ended() {
-            Some((at, BackupOutcome::Verified(found))) => {
-                let backup = found.backup.as_deref().unwrap_or("(none)");
-                let words = format!("{backup} restored by {} until its first answer", run.taker);
+            Some((at, BackupOutcome::Verified(verification))) => {
+                let backup = verification.backup.as_deref().unwrap_or("(none)");
+                let description = format!("restore of {backup} on {}, until the first answered query", run.taker);
                 let measured = Measured::Took {
-                    ms: found.rto_ms?,
+                    ms: verification.rto_ms?,
                     at_unix_ms: at,
                 };
-                Some((measured, words))
+                Some((measured, description))
             }
             Some(_) | None => None,
         })

@@ -1,18 +1,20 @@
-//! Which PostgreSQL parameters may be set by whom. Only names and shapes are judged here; values are
-//! judged by PostgreSQL itself, on every member, before a change is proposed, but for the few that a promise rests on.
+//! Restrictions on which PostgreSQL parameters users may set, and where.
+//!
+//! Only names, basic syntax and the few values that affect durability are checked here. PostgreSQL
+//! validates the other values on every member before a change is proposed.
 
-/// Why a parameter belongs to clusterd.
-const PLACE: &str = "is the place of this member's server, which its config file says";
-const STREAMING: &str = "says who streams from whom, which follows the epoch";
+/// The reasons why clusterd manages a parameter. Each completes the sentence "it …".
+const PLACE: &str = "is derived from the member's config file";
+const STREAMING: &str = "controls replication, which follows the current primary";
 const DURABILITY: &str =
-    "decides what a confirmed commit is worth (mode, k and k_min say who confirms)";
-const RECOVERY: &str = "decides where recovery ends, which the ledger of timelines says";
-const ARCHIVE: &str = "keeps the archive without holes ([backup] of the config file)";
-const SLOTS: &str = "keeps logical slots over a failover (slots.NAME)";
+    "affects the durability of acknowledged commits (use the settings mode, k and k_min)";
+const RECOVERY: &str = "controls where recovery ends, which the timeline ledger determines";
+const ARCHIVE: &str = "controls WAL archiving (use [backup] in the config file)";
+const SLOTS: &str = "preserves logical slots across a failover (use the setting slots.NAME)";
 const SUPERVISION: &str = "is needed to supervise the server";
 
-/// Parameters that belong to the daemon, sorted, each with the reason: refused from users, scrubbed from
-/// `postgresql.auto.conf`. Source: DESIGN section 5 item 6.
+/// The parameters that the daemon manages, sorted, each with the reason. Users cannot set them, and
+/// they are removed from `postgresql.auto.conf`.
 pub const MANAGED: &[(&str, &str)] = &[
     ("allow_alter_system", SUPERVISION),
     ("archive_cleanup_command", ARCHIVE),
@@ -57,8 +59,8 @@ pub const MANAGED: &[(&str, &str)] = &[
     ("wal_log_hints", DURABILITY),
 ];
 
-/// What recovery refuses to run with below the value that the primary recorded. Source: PostgreSQL's
-/// manual, "Administrator's Overview" of hot standby, 13 to 18.
+/// The parameters that a standby must not set lower than the value recorded by the primary. See
+/// "Administrator's Overview" under "Hot Standby" in the PostgreSQL manual, versions 13 to 18.
 pub const NEEDED_BY_RECOVERY: [&str; 5] = [
     "max_connections",
     "max_worker_processes",
@@ -67,7 +69,7 @@ pub const NEEDED_BY_RECOVERY: [&str; 5] = [
     "max_locks_per_transaction",
 ];
 
-/// Parameters that name a program or a library, or hold code that is run.
+/// Parameters that name a command or a library, or contain code to execute.
 const PROGRAMS: &[&str] = &[
     "dynamic_library_path",
     "extension_control_path",
@@ -78,7 +80,7 @@ const PROGRAMS: &[&str] = &[
     "shared_preload_libraries",
     "ssl_passphrase_command",
 ];
-/// The same of extensions, by the last part of the name: what they run at a start.
+/// Name suffixes of extension parameters that execute code at startup.
 const PROGRAM_ENDINGS: &[&str] = &[
     ".on_init",
     ".on_plperl_init",
@@ -86,23 +88,23 @@ const PROGRAM_ENDINGS: &[&str] = &[
     ".start_proc",
 ];
 
-/// Values of `synchronous_commit` with which a commit waits for what the mode promises.
+/// The `synchronous_commit` values that preserve the durability guarantee of the mode.
 const WAITS: &[&str] = &["on", "remote_apply"];
-/// Values of `log_min_messages` that keep warnings out of the log.
+/// The `log_min_messages` values that suppress warnings.
 const TELLS_NO_WARNINGS: &[&str] = &["error", "log", "fatal", "panic"];
 
-/// Longest value. Judgement: far above any list of names, far below what would weigh in the log.
+/// Maximum value length in bytes: enough for any list of names, yet small for the Raft log.
 const LONGEST: usize = 4096;
-/// Most parameters of the whole cluster, or of one role or member. PostgreSQL has some 400.
+/// Maximum number of parameters for the cluster, a role or a member. PostgreSQL has about 400.
 pub const MOST: usize = 500;
 
-/// Why clusterd keeps this parameter to itself; none when it does not. The name in any case.
+/// Why clusterd manages this parameter, or `None` if it does not. The name is case-insensitive.
 pub fn managed(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     MANAGED
         .iter()
         .find(|(managed, _)| *managed == name)
-        .map(|(_, why)| *why)
+        .map(|(_, reason)| *reason)
 }
 
 /// Names of [`MANAGED`].
@@ -110,7 +112,7 @@ pub fn managed_names() -> Vec<&'static str> {
     MANAGED.iter().map(|(name, _)| *name).collect()
 }
 
-/// Whether it names a program or library: only a member's own config file may.
+/// Whether the parameter can execute code, and so may be set only in a member's config file.
 pub fn names_a_program(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     PROGRAMS.contains(&name.as_str()) || PROGRAM_ENDINGS.iter().any(|end| name.ends_with(end))
@@ -121,7 +123,7 @@ pub fn is_directive(name: &str) -> bool {
     ["include", "include_dir", "include_if_exists"].contains(&name.to_ascii_lowercase().as_str())
 }
 
-/// What is wrong with this parameter wherever it is set, with what would do.
+/// Validates a parameter from any source and returns the error message if it is invalid.
 pub fn problem(name: &str, value: &str) -> Option<String> {
     if is_directive(name) {
         return Some(
@@ -135,39 +137,41 @@ pub fn problem(name: &str, value: &str) -> Option<String> {
 /// `apply` uses it on log entries that older versions accepted.
 pub fn stored_problem(name: &str, value: &str) -> Option<String> {
     let lower = name.to_ascii_lowercase();
-    if let Some(why) = managed(name) {
-        return Some(format!("belongs to clusterd: it {why}"));
+    if let Some(reason) = managed(name) {
+        return Some(format!("is managed by clusterd: it {reason}"));
     }
     if !is_name(name) {
-        return Some("is not the name of a parameter (letters, digits, _ and .)".to_owned());
+        return Some("is not a valid name of a parameter (use letters, digits, _ and .)".to_owned());
     }
     if value.contains(['\n', '\r', '\0']) {
-        return Some("the value holds a line break (one line)".to_owned());
+        return Some("the value must not contain a line break".to_owned());
     }
     if value.len() > LONGEST {
         return Some(format!("the value is too long (at most {LONGEST} bytes)"));
     }
     if lower == "wal_level" && !["replica", "logical"].contains(&value) {
-        return Some("standbys need it (replica or logical)".to_owned());
+        return Some("standbys require replica or logical".to_owned());
     }
     let value = value.trim().to_ascii_lowercase();
     if lower == "synchronous_commit" && !WAITS.contains(&value.as_str()) {
         return Some(
-            "commits would be answered before a standby has flushed them (on or remote_apply; a role \
-             or session that may lose its commits can set less for itself)"
+            "commits would be acknowledged before a standby has flushed them (use on or \
+             remote_apply; a role or session that can tolerate data loss may set a lower \
+             level for itself)"
                 .to_owned(),
         );
     }
     if lower == "log_min_messages" && TELLS_NO_WARNINGS.contains(&value.as_str()) {
         return Some(
-            "cancelled waits for a standby are counted from the warnings in the log (warning or below)"
+            "must not suppress warnings, which are used to count cancelled waits for a \
+             synchronous standby (use warning or below)"
                 .to_owned(),
         );
     }
     None
 }
 
-/// What is wrong with setting it through the network, beyond [`problem`].
+/// Like [`problem`], with the additional restrictions for parameters set over the network.
 pub fn problem_from_afar(name: &str, value: &str) -> Option<String> {
     problem(name, value).or_else(|| {
         // The collector could otherwise be made to append to a configuration file or a script.
@@ -181,7 +185,7 @@ pub fn problem_from_afar(name: &str, value: &str) -> Option<String> {
             );
         }
         names_a_program(name).then(|| {
-            "names a program or library, which only a member's own config file may \
+            "can execute code, so it may be set only in a member's config file \
              ([postgres.parameters])"
                 .to_owned()
         })
@@ -208,8 +212,8 @@ mod tests {
 
     #[test]
     fn what_is_refused_says_why() {
-        for (name, value, words) in [
-            ("Fsync", "off", "confirmed commit"),
+        for (name, value, expected) in [
+            ("Fsync", "off", "acknowledged commits"),
             ("primary_conninfo", "x", "epoch"),
             ("work mem", "1MB", "name of a parameter"),
             ("work_mem", "1MB\nfsync = off", "line break"),
@@ -219,8 +223,8 @@ mod tests {
             ("Synchronous_Commit", " off", "on or remote_apply"),
             ("log_min_messages", "FATAL", "warning or below"),
         ] {
-            let said = problem(name, value).unwrap_or_default();
-            assert!(said.contains(words), "{name}: {said}");
+            let error = problem(name, value).unwrap_or_default();
+            assert!(error.contains(expected), "{name}: {error}");
         }
         assert_eq!(problem("synchronous_commit", "Remote_Apply"), None);
         assert_eq!(problem("log_min_messages", "debug1"), None);
@@ -236,8 +240,8 @@ mod tests {
             "pltcl.start_proc",
         ] {
             assert_eq!(problem(name, "x"), None);
-            let said = problem_from_afar(name, "x").unwrap_or_default();
-            assert!(said.contains("config file"), "{name}: {said}");
+            let error = problem_from_afar(name, "x").unwrap_or_default();
+            assert!(error.contains("config file"), "{name}: {error}");
         }
         assert_eq!(problem_from_afar("work_mem", "64MB"), None);
     }

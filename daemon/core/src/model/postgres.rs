@@ -1,4 +1,4 @@
-//! Every condition a member's PostgreSQL can be in, as one enum: illegal states have no value.
+//! The observed state of a member's PostgreSQL server.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,33 +7,34 @@ use super::ids::MemberName;
 use super::lsn::Lsn;
 use super::timeline::TimelineId;
 
-/// What a member's PostgreSQL is right now. Made by the daemon's `postgres::status`, read by
-/// `decide`; travels in reports. Never stored.
+/// The current state of a member's PostgreSQL server. The daemon observes it and sends it in
+/// reports, and `decide` reads it. Never stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PostgresStatus {
-    /// Not looked at yet, or the look failed: nothing may be concluded.
+    /// The server has not been checked yet, or the check failed. Nothing may be inferred from this.
     Unknown {
-        /// What was tried and how it failed.
+        /// The failed operation and its error.
         why: String,
     },
     /// The data directory does not exist or is empty.
     Empty,
-    /// The data directory holds something that is not a PostgreSQL we may start: other major
-    /// version, half a copy, a marker of an interrupted rewind or clone, foreign system identifier.
+    /// The data directory must not be started: it has another major version, is a partial copy, has
+    /// the marker of an interrupted rewind or clone, or has a foreign system identifier.
     Unusable {
-        /// What is wrong, for people.
+        /// A description of the problem.
         why: String,
-        /// Whether a new clone into a sibling directory would cure it.
+        /// Whether a new clone into a sibling directory would fix the problem.
         clone_would_cure: bool,
     },
-    /// Not running; what its control file and WAL say.
+    /// The server is not running.
     Stopped(Stopped),
-    /// The postmaster runs and does not take our connection yet (recovery not consistent).
+    /// The postmaster is running but does not accept connections yet, because recovery has not
+    /// reached consistency.
     Starting {
         /// How long it has been starting, in milliseconds.
         for_ms: u64,
-        /// A rewound directory that is not consistent yet takes WAL from the primary of this epoch;
-        /// zero when from nobody.
+        /// For a rewound directory that is not yet consistent, the epoch whose primary it streams
+        /// from; zero if it has no upstream.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rewound_for: Option<Epoch>,
     },
@@ -42,41 +43,42 @@ pub enum PostgresStatus {
     Standby(Standby),
     /// Out of recovery. If it refuses SQL, `flushed` is a lower bound and `senders` is unknown.
     Primary(Primary),
-    /// The postmaster runs but has not answered for longer than its limit.
+    /// The postmaster is running but has not responded within the time limit.
     Unresponsive {
-        /// How long, in milliseconds.
+        /// How long it has been unresponsive, in milliseconds.
         for_ms: u64,
         /// Whether it was last seen out of recovery.
         was_primary: bool,
     },
-    /// Asked to stop; processes remain.
+    /// A shutdown was requested, and processes remain.
     Stopping,
 }
 
-/// A PostgreSQL that does not run.
+/// The control file data of a stopped server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopped {
-    /// `Database cluster state` of the control file: ended cleanly (`shut down`, `shut down in
-    /// recovery`) or not.
+    /// Whether `Database cluster state` shows a clean shutdown (`shut down`, `shut down in
+    /// recovery`).
     pub clean: bool,
-    /// Whether the control file says it was last in recovery.
+    /// Whether the control file shows that the server was last in recovery.
     pub was_in_recovery: bool,
     /// Timeline of the latest checkpoint.
     pub checkpoint_timeline: TimelineId,
-    /// Location of the latest checkpoint record; of a clean stop the end of WAL is just behind it.
+    /// Location of the latest checkpoint record. After a clean shutdown, the WAL ends with this
+    /// record.
     pub checkpoint: Lsn,
-    /// `Minimum recovery ending location` and its timeline; zero on a former primary.
+    /// `Minimum recovery ending location`; zero on a former primary.
     pub min_recovery_end: Lsn,
     /// Timeline of `min_recovery_end`, when set.
     pub min_recovery_timeline: Option<TimelineId>,
-    /// Whether `standby.signal` is in place.
+    /// Whether `standby.signal` exists.
     pub has_signal: bool,
 }
 
-/// A PostgreSQL in recovery.
+/// The status of a server in recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
-    /// Timeline being received, else replayed.
+    /// The timeline being received or, without a receiver, replayed.
     pub timeline: TimelineId,
     /// `pg_last_wal_receive_lsn()`; NULL until a receiver has run in this process.
     pub received: Option<Lsn>,
@@ -88,37 +90,37 @@ pub struct Standby {
     pub replayed_at_unix_ms: Option<u64>,
     /// `pg_is_wal_replay_paused()`.
     pub replay_paused: bool,
-    /// It has WAL that it does not replay now: a pause, an apply delay, a conflict with a query. It
-    /// need not come to its end by itself.
+    /// Whether replay of available WAL is held by a pause, an apply delay or a recovery conflict.
+    /// Replay may then never reach the end of WAL by itself.
     #[serde(default)]
     pub replay_is_held: bool,
-    /// It is paused because a parameter is lower here than on the primary: a promotion would end it,
-    /// a new start cures it [X23].
+    /// Whether replay is paused because a parameter is lower here than on the primary. A promotion
+    /// would shut the server down; a restart fixes it.
     #[serde(default)]
     pub has_too_little: bool,
-    /// Recovery found the next record neither in its files nor upstream, twice at the same place.
+    /// Whether recovery failed twice, at the same LSN, to find the next record locally or upstream.
     #[serde(default)]
     pub is_out_of_wal: bool,
     /// The walreceiver process, if one exists (from `pg_stat_wal_receiver`, or the process list).
     pub receiver: Option<Receiver>,
-    /// Positive proof that recovery has consumed all WAL on disk and waits for more: `replayed >=
-    /// received`, or two consecutive samples of the startup process in the wait states that mean
-    /// "retry" [hazards B5].
+    /// Whether recovery has verifiably consumed all WAL on disk and waits for more: `replayed >=
+    /// received`, or two consecutive samples of the startup process show a retry wait event.
     pub at_end_of_wal: bool,
-    /// `primary_conninfo` in force names this upstream (the `application_name`'s epoch), or none.
+    /// The upstream in the current `primary_conninfo`, if any.
     pub follows: Option<Follows>,
-    /// For how long it has been pointed at an upstream without streaming from it; none = it streams, or
-    /// is pointed at nobody. Unit: milliseconds.
+    /// Milliseconds for which it has had an upstream configured without streaming from it. `None`
+    /// if it is streaming or has no upstream.
     #[serde(default)]
     pub unattached_for_ms: Option<u64>,
-    /// It asks the archive for WAL, too, and for so long nothing that it has replayed was new; none = it does not ask.
-    /// Unit: milliseconds.
+    /// Milliseconds for which it has polled the archive without replaying new WAL. `None` if it
+    /// does not use the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_silent_for_ms: Option<u64>,
-    /// It has no line to the primary that it follows.
+    /// Whether it follows the primary through the archive only, without streaming.
     #[serde(default)]
     pub lives_on_archive: bool,
-    /// The walreceiver is stopped (SIGSTOP, a debugger): it is there and flushes nothing.
+    /// Whether the walreceiver is suspended (SIGSTOP, a debugger), so it exists but flushes
+    /// nothing.
     #[serde(default)]
     pub has_frozen_receiver: bool,
     /// When the postmaster started, Unix milliseconds.
@@ -132,15 +134,15 @@ pub struct Receiver {
     pub pid: i32,
     /// `pg_stat_wal_receiver.status` is `streaming`.
     pub is_streaming: bool,
-    /// Timeline it receives.
+    /// The timeline being received.
     pub timeline: TimelineId,
     /// `flushed_lsn`.
     pub flushed: Lsn,
-    /// `latest_end_lsn`: the upstream's position as last told.
+    /// `latest_end_lsn`: the upstream's last reported position.
     pub latest_end: Lsn,
 }
 
-/// What the conninfo in force was generated from.
+/// The upstream from which the current `primary_conninfo` was generated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follows {
     /// The upstream's member name.
@@ -149,28 +151,29 @@ pub struct Follows {
     pub epoch: Epoch,
 }
 
-/// A PostgreSQL out of recovery.
+/// The status of a server that is out of recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Primary {
     /// Its timeline.
     pub timeline: TimelineId,
     /// `pg_current_wal_flush_lsn()`.
     pub flushed: Lsn,
-    /// Where this timeline began, from its history file.
+    /// The LSN at which this timeline forked, from its history file.
     pub fork: Option<Lsn>,
-    /// Whether hba lets clients in (the gate before activation).
+    /// Whether `pg_hba.conf` admits clients. They are rejected until the epoch is activated.
     pub is_open: bool,
-    /// `standby.signal` lies under the running primary, as it must [X26].
+    /// Whether `standby.signal` exists. It must, so that any later start of the primary is
+    /// read-only.
     pub has_signal: bool,
-    /// `synchronous_standby_names` in force.
+    /// The current `synchronous_standby_names`.
     pub sync_names: String,
     /// Its walsenders.
     pub senders: Vec<Sender>,
-    /// Prepared transactions, and the age of the oldest open transaction in milliseconds.
+    /// Number of prepared transactions.
     pub prepared_transactions: u32,
     /// Age of the oldest open transaction, milliseconds.
     pub oldest_transaction_ms: u64,
-    /// Where the oldest WAL begins that it still keeps; none: not known.
+    /// The start of the oldest retained WAL, or `None` if unknown.
     #[serde(default)]
     pub oldest_wal: Option<Lsn>,
     /// When the postmaster started, Unix milliseconds.
@@ -180,11 +183,11 @@ pub struct Primary {
 /// One row of `pg_stat_replication`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sender {
-    /// `application_name`: `member~incarnation~epoch` for ours.
+    /// `application_name`: `member~incarnation~epoch` for members.
     pub application_name: String,
     /// Role name.
     pub user: String,
-    /// Client address, empty for the socket.
+    /// Client address, empty for a Unix socket.
     pub client: String,
     /// `state`.
     pub state: String,
@@ -200,17 +203,17 @@ pub struct Sender {
     pub replayed: Lsn,
     /// When the walsender started, Unix milliseconds.
     pub started_unix_ms: u64,
-    /// The slot that it streams through, empty for none. None: an earlier version did not look.
+    /// The replication slot in use, empty if there is none. `None` if reported by an older version.
     #[serde(default)]
     pub slot: Option<String>,
-    /// Process id; 0 where an earlier version did not look.
+    /// The process id, or 0 if reported by an older version.
     #[serde(default)]
     pub pid: i32,
 }
 
 impl Sender {
-    /// It streams through this member's own slot, which one walsender at a time can hold: whoever
-    /// only has the name is not the member [A12 A13].
+    /// Whether this walsender uses the slot of `member`. Any client can choose a member's
+    /// application name, but only one walsender at a time can hold its slot.
     pub fn holds_slot_of(&self, member: &MemberName) -> bool {
         let slot = self.slot.as_ref();
         slot.is_none_or(|slot| *slot == member.slot_name())
@@ -233,7 +236,7 @@ impl PostgresStatus {
         }
     }
 
-    /// The word for people and for `/patroni`: Patroni's state strings.
+    /// The Patroni-compatible state name, for display and for `/patroni`.
     pub fn word(&self) -> &'static str {
         match self {
             PostgresStatus::Unknown { .. } => "unknown",
@@ -249,14 +252,14 @@ impl PostgresStatus {
 }
 
 impl Standby {
-    /// Where its WAL ends, once `at_end_of_wal` is proven: the end of the last whole record. What
-    /// was received beyond it is part of a record, and no acknowledged commit can be in it; a
-    /// promotion forks exactly here.
+    /// The end of WAL, valid once `at_end_of_wal` is set: the end of the last complete record,
+    /// where a promotion forks. Anything received beyond it is a partial record and contains no
+    /// acknowledged commit.
     pub fn proven_end(&self) -> Lsn {
         self.replayed
     }
 
-    /// How far this standby's WAL reaches: what it received or replayed, whichever is more [B4].
+    /// The greater of the received and the replayed LSN.
     pub fn end_of_wal(&self) -> Lsn {
         self.received.unwrap_or(Lsn::ZERO).max(self.replayed)
     }

@@ -1,5 +1,6 @@
-//! Settings about getting data back: what is proven and deleted by schedule, and what is promised. One list of keys,
-//! from which text, differences and the wire are made.
+//! Settings for backup verification, retention, scrubbing and recovery objectives.
+//!
+//! Parsing, display, diffs and the wire format all derive from one list, [`RecoverySetting`].
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,8 +12,8 @@ use super::integrity::CorruptionPolicy;
 use super::recurrence::Recurrence;
 use super::units;
 
-/// More backups that build on one another are not allowed. Judgement: a restore reads each, and one that is damaged
-/// spoils all after it.
+/// The maximum of `incrementals`. A restore reads the whole chain, and one damaged backup
+/// invalidates all later ones.
 pub const INCREMENTALS: u32 = 100;
 
 /// The default of `scrub_rate`, in bytes per second: a terabyte in about nine hours.
@@ -20,23 +21,23 @@ const SCRUB_RATE: u64 = 32 << 20;
 /// The minimum of `scrub_rate`.
 const MIN_SCRUB_RATE: u64 = 1 << 20;
 
-/// How far a scheduled verification goes; each level includes those before it.
+/// The depth of a scheduled verification. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VerifyLevel {
-    /// Every object of the backup.
+    /// Checks every object of the backup.
     Files,
-    /// The archive from the backup to its end.
+    /// Checks the archived WAL from the backup to the end of the archive.
     Archive,
-    /// A real PostgreSQL, started from it.
+    /// Restores the backup and starts PostgreSQL on it.
     #[default]
     Start,
-    /// Every table of it, compared with a running standby at the same position.
+    /// Compares every table with a running standby at the same LSN.
     Replay,
 }
 
 impl VerifyLevel {
-    /// As it is typed.
+    /// The name used in settings.
     pub fn word(self) -> &'static str {
         match self {
             VerifyLevel::Files => "files",
@@ -59,15 +60,15 @@ impl FromStr for VerifyLevel {
         ]
         .into_iter()
         .find(|level| level.word() == text)
-        .ok_or_else(|| format!("`{text}` is no level (files, archive, start or replay)"))
+        .ok_or_else(|| format!("invalid verification level `{text}` (expected files, archive, start or replay)"))
     }
 }
 
-/// The settings. An objective that is not there is not asked for. Lengths in milliseconds.
+/// The recovery settings. Durations are in milliseconds, and an objective of `None` is not checked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RecoverySettings {
-    /// So many backups after a full one hold only what changed since the one before. Default 0: each is full.
+    /// Number of incremental backups after each full backup. Default: 0, so every backup is full.
     #[serde(skip_serializing_if = "is_default")]
     pub incrementals: u32,
     /// The first backup after each of these times is full, and the others are not. Overrides `incrementals`.
@@ -76,30 +77,31 @@ pub struct RecoverySettings {
     /// The first backup after each of these times is differential, unless a full backup is due.
     #[serde(skip_serializing_if = "Recurrence::is_off")]
     pub differential_backup_schedule: Recurrence,
-    /// When the newest backup is verified. Default: never.
+    /// When the latest backup is verified. Default: never.
     pub verify_schedule: Recurrence,
-    /// How far that goes.
+    /// The depth of a scheduled verification.
     pub verify_level: VerifyLevel,
-    /// A verification that takes longer is given up: `TIMED_OUT`. Default 6 h.
+    /// A verification that takes longer is aborted as `TIMED_OUT`. Default: 6 h.
     pub verify_timeout_ms: u64,
-    /// When what nothing needs any more is deleted. Default: never.
+    /// When expired backups and WAL are deleted. Default: never.
     pub prune_schedule: Recurrence,
-    /// Any moment this far back stays restorable. Default 168 h.
+    /// The point-in-time recovery window to retain. Default: 168 h.
     pub keep_window_ms: u64,
-    /// So many backups stay, however old. Default 2.
+    /// Minimum number of backups to retain, regardless of age. Default: 2.
     pub keep_at_least: u32,
-    /// After the loss of a primary, and from the repository alone, it takes at most so long until there is an answer.
+    /// Recovery time objective: the maximum time until queries are answered again, both after a
+    /// failover and in a restore from the repository.
     pub rto_ms: Option<u64>,
-    /// At most the commits of so long are lost with all members.
+    /// Recovery point objective: the maximum period of commits lost if all members are lost.
     pub rpo_ms: Option<u64>,
-    /// The newest backup is at most so old.
+    /// Maximum age of the latest backup.
     pub backup_age_ms: Option<u64>,
-    /// The newest verification that was successful is at most so old.
+    /// Maximum age of the latest successful verification.
     pub verification_age_ms: Option<u64>,
     /// When each member checks its data for corruption. Default: never.
     #[serde(skip_serializing_if = "Recurrence::is_off")]
     pub scrub_schedule: Recurrence,
-    /// The most that a scrub reads, in bytes per second.
+    /// The maximum read rate of a scrub, in bytes per second.
     #[serde(skip_serializing_if = "is_default_scrub_rate")]
     pub scrub_rate: u64,
     /// What happens to a corrupt member.
@@ -130,7 +132,7 @@ impl Default for RecoverySettings {
     }
 }
 
-/// One of them with its value.
+/// One recovery setting with its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs)]
@@ -154,12 +156,12 @@ pub enum RecoverySetting {
 }
 
 impl RecoverySettings {
-    /// Whether nothing was set.
+    /// Whether all settings have their default values.
     pub fn is_default(&self) -> bool {
         *self == RecoverySettings::default()
     }
 
-    /// Each of them, in the order of the document.
+    /// All settings, in display order.
     pub fn all(&self) -> Vec<RecoverySetting> {
         use RecoverySetting as One;
         vec![
@@ -182,19 +184,19 @@ impl RecoverySettings {
         ]
     }
 
-    /// Those that differ from what a cluster has where nothing was set.
+    /// The settings that differ from their defaults.
     pub fn changed(&self) -> Vec<RecoverySetting> {
-        let usual = RecoverySettings::default().all();
-        let own = self.all().into_iter().zip(usual);
-        own.filter(|(own, usual)| own != usual)
-            .map(|(own, _)| own)
+        let default = RecoverySettings::default().all();
+        let current = self.all().into_iter().zip(default);
+        current.filter(|(current, default)| current != default)
+            .map(|(current, _)| current)
             .collect()
     }
 
-    /// Takes one over.
-    pub fn set(&mut self, one: &RecoverySetting) {
+    /// Applies one setting.
+    pub fn set(&mut self, setting: &RecoverySetting) {
         use RecoverySetting as One;
-        match one {
+        match setting {
             One::Incrementals(count) => self.incrementals = *count,
             One::FullBackupSchedule(schedule) => self.full_backup_schedule = schedule.clone(),
             One::DifferentialBackupSchedule(schedule) => {
@@ -216,30 +218,30 @@ impl RecoverySettings {
         }
     }
 
-    /// What will not do, as `key: what is wrong (what would do)`.
+    /// Validates the settings and returns one `key: message` entry per problem.
     pub fn problems(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut messages = Vec::new();
         if self.keep_at_least == 0 {
-            found.push("keep_at_least: would keep no backup (at least 1)".to_owned());
+            messages.push("keep_at_least: must be at least 1, or no backup would be kept".to_owned());
         }
         if self.verify_timeout_ms == 0 {
-            found.push("verify_timeout: no time at all (at least 1ms)".to_owned());
+            messages.push("verify_timeout: must be at least 1ms".to_owned());
         }
         if self.scrub_rate < MIN_SCRUB_RATE {
             let minimum = units::show_bytes(MIN_SCRUB_RATE);
-            found.push(format!("scrub_rate: too low (at least {minimum})"));
+            messages.push(format!("scrub_rate: too low (at least {minimum})"));
         }
-        for one in self.all() {
+        for setting in self.all() {
             use RecoverySetting as One;
-            match one {
+            match setting {
                 One::RtoMs(Some(0))
                 | One::RpoMs(Some(0))
                 | One::BackupAgeMs(Some(0))
-                | One::VerificationAgeMs(Some(0)) => found.push(format!(
-                    "{}: nothing takes no time (more than 0, or empty: none)",
-                    one.key()
+                | One::VerificationAgeMs(Some(0)) => messages.push(format!(
+                    "{}: must be greater than 0 (an empty value removes the objective)",
+                    setting.key()
                 )),
-                One::Incrementals(count) if count > INCREMENTALS => found.push(format!(
+                One::Incrementals(count) if count > INCREMENTALS => messages.push(format!(
                     "incrementals: a restore would need {} backups (at most {INCREMENTALS})",
                     u64::from(count) + 1
                 )),
@@ -261,27 +263,29 @@ impl RecoverySettings {
                 | One::CorruptionPolicy(_) => {}
             }
         }
-        found
+        messages
     }
 }
 
 impl RecoverySetting {
-    /// As `settings set` takes it; empty: as where nothing was set. None: no such key.
+    /// Parses a `settings set` assignment. An empty value selects the default. Returns `None` for
+    /// an unknown key.
     ///
     /// # Errors
-    /// In words: the value cannot be read.
+    ///
+    /// The value is invalid.
     pub fn read(key: &str, value: &str) -> Option<Result<RecoverySetting, String>> {
-        let usual = RecoverySettings::default().all();
-        let usual = usual.into_iter().find(|one| one.key() == key)?;
+        let default = RecoverySettings::default().all();
+        let default = default.into_iter().find(|setting| setting.key() == key)?;
         if value.is_empty() {
-            return Some(Ok(usual));
+            return Some(Ok(default));
         }
         use RecoverySetting as One;
         let number = || {
-            let why = |_| format!("`{value}` is no number (a whole one)");
-            value.parse().map_err(why)
+            let invalid = |_| format!("invalid number `{value}` (expected a non-negative integer)");
+            value.parse().map_err(invalid)
         };
-        Some(match usual {
+        Some(match default {
             One::Incrementals(_) => number().map(One::Incrementals),
             One::FullBackupSchedule(_) => value.parse().map(One::FullBackupSchedule),
             One::DifferentialBackupSchedule(_) => {
@@ -303,7 +307,7 @@ impl RecoverySetting {
         })
     }
 
-    /// Its name.
+    /// The settings key.
     pub fn key(&self) -> &'static str {
         use RecoverySetting as One;
         match self {
@@ -327,7 +331,7 @@ impl RecoverySetting {
     }
 }
 
-/// The value, as `settings set` takes it; `off` where nothing is asked for.
+/// Formats the value as `settings set` accepts it, with `off` for an unset objective.
 impl fmt::Display for RecoverySetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use RecoverySetting as One;
@@ -376,7 +380,7 @@ fn objective(value: &str) -> Result<Option<u64>, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::settings_text::CLUSTER_KEYS;
+    use crate::model::settings_text::CLUSTER_KEYS;
     use super::*;
 
     #[test]
@@ -400,22 +404,22 @@ mod tests {
             ("scrub_rate", "8MB"),
             ("corruption_policy", "repair"),
         ] {
-            let one = RecoverySetting::read(key, value).expect(key).expect(value);
-            assert_eq!((one.key(), one.to_string().as_str()), (key, value));
+            let setting = RecoverySetting::read(key, value).expect(key).expect(value);
+            assert_eq!((setting.key(), setting.to_string().as_str()), (key, value));
             assert!(CLUSTER_KEYS.contains(key), "{key}");
-            settings.set(&one);
+            settings.set(&setting);
         }
         assert_eq!(settings.problems(), Vec::<String>::new());
         let shown = settings.changed();
-        assert_eq!(shown, settings.all(), "all of them were set");
-        let mut back = RecoverySettings::default();
-        shown.iter().for_each(|one| back.set(one));
-        assert_eq!(back, settings);
-        for one in settings.all() {
-            let empty = RecoverySetting::read(one.key(), "").expect("a key");
-            back.set(&empty.expect("empty is the default"));
+        assert_eq!(shown, settings.all(), "all settings were changed");
+        let mut copy = RecoverySettings::default();
+        shown.iter().for_each(|setting| copy.set(setting));
+        assert_eq!(copy, settings);
+        for setting in settings.all() {
+            let empty = RecoverySetting::read(setting.key(), "").expect("known key");
+            copy.set(&empty.expect("empty is the default"));
         }
-        assert!(back.is_default());
+        assert!(copy.is_default());
     }
 
     #[test]
@@ -432,13 +436,13 @@ mod tests {
         ] {
             assert!(RecoverySetting::read(key, value).expect(key).is_err());
         }
-        let none = RecoverySettings {
+        let invalid = RecoverySettings {
             keep_at_least: 0,
             verify_timeout_ms: 0,
             rpo_ms: Some(0),
             incrementals: 1000,
             ..RecoverySettings::default()
         };
-        assert_eq!(none.problems().len(), 4, "{:?}", none.problems());
+        assert_eq!(invalid.problems().len(), 4, "{:?}", invalid.problems());
     }
 }

@@ -1,5 +1,7 @@
-//! When something is done again and again: moments of the wall clock in UTC, worked out from the text alone, so
-//! that every leader finds the same ones. No clock here: the moment is an argument.
+//! Recurring schedules in UTC.
+//!
+//! Occurrences depend only on the schedule's text, so every leader computes the same ones. The
+//! caller passes in the current time.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,48 +15,49 @@ use super::units;
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;
 const WEEK: u64 = 7 * DAY;
-/// Names of days. Unix time began on a Thursday.
+/// Day names, starting on Thursday like the Unix epoch.
 const DAYS: [&str; 7] = ["thu", "fri", "sat", "sun", "mon", "tue", "wed"];
 
-/// What can be written.
-const FORMS: &str = "off, `every 6h` (1min to 168h), `daily 02:00`, `weekly sun 02:00` or five fields of cron, as \
-     `30 2 * * mon-fri`; in UTC";
+/// The accepted syntax, for error messages.
+const FORMS: &str = "expected off, `every 6h` (1min to 168h), `daily 02:00`, `weekly sun 02:00` or five cron \
+ fields such as `30 2 * * mon-fri`; times are in UTC";
 
-/// Moments that come again. Unit: milliseconds, Unix time.
+/// A recurring schedule. All times are Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Recurrence {
     /// Never.
     #[default]
     Off,
-    /// The multiples of this length since Unix time began: `every 6h` is 00:00, 06:00, 12:00 and 18:00 UTC.
+    /// At every multiple of a period since the Unix epoch: `every 6h` is 00:00, 06:00, 12:00 and
+    /// 18:00 UTC.
     Every {
-        /// The length.
+        /// The period.
         period_ms: u64,
     },
     /// Each day at this minute.
     Daily {
-        /// Since midnight.
+        /// Minutes since midnight.
         minute: u64,
     },
     /// Each week on this day at this minute.
     Weekly {
         /// Days after Thursday.
         day: u64,
-        /// Since midnight.
+        /// Minutes since midnight.
         minute: u64,
     },
-    /// Minutes that five fields of cron name: minute, hour, day of the month, month, day of the week.
+    /// A cron expression: minute, hour, day of month, month, day of week.
     Cron(CronText),
 }
 
 impl Recurrence {
-    /// Whether it never comes.
+    /// Whether the schedule is disabled.
     pub fn is_off(&self) -> bool {
         *self == Recurrence::Off
     }
 
-    /// Its newest moment that is not after `now`; none when there was none.
+    /// The latest occurrence at or before `now`, if any.
     pub fn latest(&self, now: u64) -> Option<u64> {
         if let Recurrence::Cron(text) = self {
             return text.latest(now);
@@ -64,7 +67,7 @@ impl Recurrence {
         Some(since / period * period + offset)
     }
 
-    /// Its first moment after `now`.
+    /// The first occurrence after `now`.
     pub fn next(&self, now: u64) -> Option<u64> {
         if let Recurrence::Cron(text) = self {
             return text.next(now);
@@ -76,7 +79,7 @@ impl Recurrence {
         }
     }
 
-    /// How far apart, and where the first one lies; none: never, or not evenly.
+    /// The period and the first occurrence, if the schedule has a fixed period.
     fn grid(&self) -> Option<(u64, u64)> {
         match self {
             Recurrence::Off | Recurrence::Cron(_) => None,
@@ -87,10 +90,10 @@ impl Recurrence {
     }
 }
 
-/// `02:00` as minutes since midnight.
+/// Parses a time such as `02:00` into minutes since midnight.
 fn time_of_day(text: &str) -> Option<u64> {
     let (hour, minute) = text.split_once(':')?;
-    let is_plain = |it: &str| it.len() == 2 && it.bytes().all(|byte| byte.is_ascii_digit());
+    let is_plain = |digits: &str| digits.len() == 2 && digits.bytes().all(|byte| byte.is_ascii_digit());
     if !is_plain(hour) || !is_plain(minute) {
         return None;
     }
@@ -121,7 +124,7 @@ impl FromStr for Recurrence {
             [_, _, _, _, _] => Some(Recurrence::Cron(CronText::read(&words.join(" "))?)),
             _ => None,
         };
-        found.ok_or_else(|| format!("`{text}` is no schedule ({FORMS})"))
+        found.ok_or_else(|| format!("invalid schedule `{text}` ({FORMS})"))
     }
 }
 
@@ -164,7 +167,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Recurrence {
-        text.parse().expect("a schedule")
+        text.parse().expect("valid schedule")
     }
 
     /// 2026-11-23 06:00:00 UTC, a Monday.
@@ -190,7 +193,7 @@ mod tests {
                 MONDAY + 41 * HOUR / 2,
             ),
             ("1 6 * * 1", MONDAY + MINUTE - WEEK, MONDAY + MINUTE),
-            // The first of the month, or a Sunday, as crontab(5) has it.
+            // The first of the month or a Sunday, as in crontab(5).
             ("0 6 1 * sun", MONDAY - DAY, MONDAY + 6 * DAY),
             ("0 6 1 12 *", MONDAY - 357 * DAY, MONDAY + 8 * DAY),
         ] {
@@ -245,12 +248,12 @@ mod tests {
             "a b c d e",
             "-1 * * * *",
         ] {
-            let why = bad.parse::<Recurrence>().expect_err(bad);
-            assert!(why.contains("daily 02:00"), "{bad}: {why}");
+            let error = bad.parse::<Recurrence>().expect_err(bad);
+            assert!(error.contains("daily 02:00"), "{bad}: {error}");
         }
         assert!("every soon".parse::<Recurrence>().is_err());
-        let why = "61 * * * *".parse::<Recurrence>().expect_err("no minute");
-        assert!(why.contains("61"), "{why}");
+        let error = "61 * * * *".parse::<Recurrence>().expect_err("invalid minute");
+        assert!(error.contains("61"), "{error}");
     }
 
     #[test]
@@ -263,10 +266,10 @@ mod tests {
         assert_eq!(schedule.latest(coming), Some(coming));
         assert_eq!(schedule.latest(coming - 1), Some(past));
         assert_eq!(schedule.next(coming), Some(1_961_625_600_000));
-        assert_eq!(schedule.latest(HOUR), None, "before Unix time began");
+        assert_eq!(schedule.latest(HOUR), None, "before the Unix epoch");
     }
 
-    /// Everything is in UTC: an hour that a time zone skips or repeats is there, once.
+    /// Schedules are in UTC, so an hour that a time zone skips or repeats occurs exactly once.
     #[test]
     fn a_change_to_or_from_summer_time_moves_nothing() {
         // 2026-10-25, 2026-11-01, 2027-03-14 and 2027-03-28: Europe and North America, 00:00 UTC.

@@ -1,61 +1,62 @@
-//! What an operator asked for, and how far it has got.
+//! Operator requests and their progress.
 
 use serde::{Deserialize, Serialize};
 
 use super::ids::{MemberName, RequestId};
 use super::restore::Restore;
 
-/// What is asked.
+/// The requested operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum RequestKind {
-    /// A planned hand-over, to the named or the best standby.
+    /// A planned switchover to the named standby, or to the best one.
     Switchover {
         /// The new primary; `None` lets the leader choose.
         to: Option<MemberName>,
     },
-    /// Promote this member although the cluster would not by itself; loss is accepted and recorded.
+    /// Promote this member even if an automatic failover would not. Data loss is accepted and
+    /// recorded.
     Failover {
         /// The new primary.
         to: MemberName,
     },
     /// Restart PostgreSQL on a member.
     Restart {
-        /// Where.
+        /// The member to restart.
         member: MemberName,
     },
-    /// Restart every member that waits for a restart, one after the other.
+    /// Restart every member with a pending restart, one at a time.
     RestartPending,
-    /// Write PostgreSQL's configuration again and reload it on a member.
+    /// Regenerate and reload the PostgreSQL configuration on a member.
     Reload {
-        /// Where.
+        /// The member to reload.
         member: MemberName,
     },
-    /// Make a standby anew.
+    /// Re-clone a standby.
     Reinit {
-        /// Where.
+        /// The standby to re-clone.
         member: MemberName,
-        /// From the newest backup and the archive, not from a server.
+        /// Restore from the latest backup and the archive instead of cloning a server.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         from_backup: bool,
-        /// From the primary and from nothing else.
+        /// Clone only from the primary.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         from_primary: bool,
-        /// Whatever copy is being made there is given up for this one.
+        /// Abort any clone in progress on the member.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
 }
 
 impl RequestKind {
-    /// The verb of a restart.
+    /// The command name of a restart.
     pub const RESTART: &'static str = "restart";
 
-    /// The verbs of requests that take the primary's epoch away.
+    /// The command names of the requests that end the primary's epoch.
     pub const MOVING_VERBS: [&'static str; 4] =
         ["switchover", "failover", Self::RESTART, Restore::VERB];
 
-    /// The verb, for people.
+    /// The command name, for display.
     pub fn verb(&self) -> &'static str {
         match self {
             RequestKind::Switchover { .. } => "switchover",
@@ -67,7 +68,7 @@ impl RequestKind {
         }
     }
 
-    /// The member that it names, if any.
+    /// The member that the request names, if any.
     pub fn names(&self) -> Option<&MemberName> {
         match self {
             RequestKind::Switchover { to } => to.as_ref(),
@@ -76,7 +77,7 @@ impl RequestKind {
         }
     }
 
-    /// The one member that does it, where the leader does not.
+    /// The member that executes the request, or `None` if the leader does.
     pub fn carried_out_by(&self) -> Option<&MemberName> {
         match self {
             RequestKind::Restart { member }
@@ -88,7 +89,7 @@ impl RequestKind {
         }
     }
 
-    /// Whether it changes who is primary; only one such request is open at a time.
+    /// Whether the request changes the primary. Only one such request can be open at a time.
     pub fn moves_primary(&self) -> bool {
         matches!(
             self,
@@ -97,13 +98,13 @@ impl RequestKind {
     }
 }
 
-/// How far a request is.
+/// The progress of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Step {
-    /// Recorded; nothing done yet.
+    /// Recorded but not started.
     Accepted,
-    /// Switchover: target chosen; primary and target checkpoint.
+    /// Switchover: the target is chosen, and both it and the primary run a checkpoint.
     Prepare {
         /// The chosen new primary.
         to: MemberName,
@@ -113,56 +114,55 @@ pub enum Step {
         /// The chosen new primary.
         to: MemberName,
     },
-    /// Restart of all that wait for one: this member's turn, by a request of its own.
+    /// Rolling restart: one member is being restarted through a separate request.
     Rolling {
-        /// Who.
+        /// The member being restarted.
         member: MemberName,
-        /// How many were asked for before, and this one.
+        /// The number of restarts requested so far, including this one.
         number: u32,
     },
-    /// The epoch was revoked for it; the next Grant finishes it.
+    /// The epoch was revoked for this request. The next grant completes it.
     Moving {
         /// The chosen new primary.
         to: MemberName,
     },
-    /// Ended.
+    /// The request has ended.
     Ended(RequestOutcome),
 }
 
-/// How a request ended.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum RequestOutcome {
-    /// As asked.
+    /// The request succeeded.
     Done {
-        /// What happened.
+        /// A description of the result.
         text: String,
     },
-    /// Not done; nothing changed, or the old state was restored.
+    /// The request failed. Nothing changed, or the previous state was restored.
     Failed {
-        /// Why.
+        /// The error message.
         why: String,
     },
 }
 
-/// One request of an operator.
+/// An operator request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
-    /// Chosen by the client.
+    /// The id chosen by the client.
     pub id: RequestId,
-    /// What.
+    /// The requested operation.
     pub kind: RequestKind,
-    /// Who asked, and why, as they said.
+    /// The actor and the reason, as given by the client.
     pub by: String,
-    /// When it was recorded, Unix milliseconds, as the proposing member's clock had it. Display only.
+    /// When the request was recorded, in Unix milliseconds on the proposer's clock. Display only.
     pub at_unix_ms: u64,
-    /// Log index of its record.
+    /// The log index that recorded the request.
     pub index: u64,
-    /// How far it is.
+    /// The request's progress.
     pub step: Step,
-    /// How long a restart may take before it counts as failed; none: as long as it takes. Unit:
-    /// milliseconds.
+    /// The timeout of a restart in milliseconds, or `None` for no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_ms: Option<u64>,
 }
@@ -176,7 +176,7 @@ impl Request {
         self.by == Self::BY_REPAIR
     }
 
-    /// Whether it still waits for something.
+    /// Whether the request has not ended yet.
     pub fn is_open(&self) -> bool {
         !matches!(self.step, Step::Ended(_))
     }

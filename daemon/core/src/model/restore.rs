@@ -1,8 +1,8 @@
-//! The whole cluster put back to an earlier moment, as one operation.
+//! In-place point-in-time recovery (PITR) of the whole cluster.
 //!
-//! A member makes a copy that ends at the target while the cluster goes on. Then the primary is taken away, and a new
-//! generation begins in which only that copy counts. What every member had is kept aside, and can be taken back until
-//! somebody confirms.
+//! One member restores a copy up to the recovery target while the cluster keeps running. The
+//! primary is then stopped, and a new generation starts from that copy. Every member keeps its
+//! pre-restore data directory, so the restore can be undone until an operator confirms it.
 
 use std::fmt;
 
@@ -16,22 +16,22 @@ use super::rule::{Rule, is_on_line};
 use super::state::ClusterState;
 use super::timeline::TimelineId;
 
-/// In a restored copy that is ready: what whoever made it says of it.
+/// The file that marks a restored copy as complete and describes it.
 pub const READY: &str = "clusterd-rebuilt.json";
 
-/// Up to where.
+/// The recovery target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum RestoreTarget {
-    /// Everything that was archived.
+    /// The end of the archive.
     Latest,
-    /// Every commit until this moment, inclusive. RFC 3339, in UTC.
+    /// All commits up to and including this time (RFC 3339, in UTC).
     Time(String),
-    /// Every record until this position, inclusive.
+    /// All records up to and including this LSN.
     Lsn(Lsn),
-    /// Until this transaction, inclusive.
+    /// Up to and including this transaction.
     Xid(u64),
-    /// Until the restore point of this name.
+    /// Up to the named restore point.
     Name(String),
 }
 
@@ -47,99 +47,99 @@ impl fmt::Display for RestoreTarget {
     }
 }
 
-/// What is asked for.
+/// The parameters of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreWish {
-    /// Up to where.
+    /// The recovery target.
     pub target: RestoreTarget,
-    /// From this backup; none: the newest that was complete before the target.
+    /// The backup to restore, or `None` for the latest one completed before the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
-    /// Who makes the copy, and is the first primary on it.
+    /// The member that restores the copy and becomes its first primary.
     pub member: MemberName,
-    /// Who asks, and why.
+    /// The actor and the reason.
     pub by: String,
 }
 
-/// A data directory that ends exactly at the target.
+/// A restored data directory whose WAL ends exactly at the recovery target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoredCopy {
-    /// Its life.
+    /// The copy's incarnation.
     pub incarnation: Incarnation,
     /// The last timeline in its WAL.
     pub timeline: TimelineId,
-    /// Where its WAL ends.
+    /// The end of its WAL.
     pub end: Lsn,
-    /// From which backup it was made.
+    /// The backup that it was restored from.
     pub backup: String,
-    /// The newest commit in it, by the clock of the primary of then; none: there is none after the backup. Unix
-    /// milliseconds.
+    /// The time of its latest commit, in Unix milliseconds on the original primary's clock. `None`
+    /// if no commit follows the backup.
     pub newest_commit_unix_ms: Option<u64>,
 }
 
-/// What counted before the restore.
+/// The cluster state that is needed to undo a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Before {
-    /// Its newest epoch.
+    /// The latest epoch before the restore.
     pub epoch: Epoch,
-    /// Which WAL was of the generation.
+    /// The lineage of the previous generation.
     pub trunk: Option<Box<Trunk>>,
-    /// Who may have confirmed a commit.
+    /// The sync quorums under which commits may have been acknowledged.
     pub live_rules: Vec<Rule>,
 }
 
-/// How far it is.
+/// The progress of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum RestoreStage {
-    /// The copy is being made. Nothing is touched yet.
+    /// The copy is being restored. The running cluster is not affected yet.
     Copying,
-    /// The copy is there; the primary is taken away for it.
+    /// The copy is ready, and the primary is being stopped.
     Copied(RestoredCopy),
-    /// Only the copy counts, and what has followed from it.
+    /// The new generation has started. Only the copy and data derived from it are valid.
     Turned {
-        /// The copy.
+        /// The restored copy.
         copy: RestoredCopy,
-        /// What counted before.
+        /// The state before the restore.
         before: Before,
     },
-    /// It is to be undone; the primary is taken away for that.
+    /// An undo was requested, and the primary is being stopped.
     Undoing(Before),
-    /// What was before counts again.
+    /// The pre-restore data is valid again.
     Undone,
-    /// It stays; what was before is given up.
+    /// The restore is final, and the pre-restore data is discarded.
     Confirmed,
-    /// It was given up before anything was touched.
+    /// The restore was aborted before it affected the cluster.
     Failed {
-        /// Why, as a sentence.
+        /// The error message.
         why: String,
     },
 }
 
-/// The newest restore.
+/// An in-place restore of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Restore {
-    /// Chosen by the client.
+    /// The id chosen by the client.
     pub id: RequestId,
-    /// What was asked for.
+    /// The requested parameters.
     pub wish: RestoreWish,
-    /// When, Unix milliseconds of the proposer's clock. Display only.
+    /// The start time, in Unix milliseconds on the proposer's clock. Display only.
     pub at_unix_ms: u64,
-    /// Log index of its beginning.
+    /// The log index at which the restore began.
     pub index: u64,
-    /// How far it is.
+    /// The restore's progress.
     pub stage: RestoreStage,
 }
 
 impl Restore {
-    /// The reason for which a primary is taken away, here and back.
+    /// The reason recorded when an epoch is revoked for a restore or its undo.
     pub const VERB: &'static str = "restore";
 
-    /// Neither confirmed, undone nor given up.
+    /// Whether the restore has not yet been confirmed, undone or aborted.
     pub fn is_open(&self) -> bool {
         match &self.stage {
             RestoreStage::Copying
@@ -150,7 +150,7 @@ impl Restore {
         }
     }
 
-    /// The primary is to be taken away for it.
+    /// Whether the primary must be stopped so that a new generation can start.
     pub fn wants_to_turn(&self) -> bool {
         matches!(
             self.stage,
@@ -159,87 +159,91 @@ impl Restore {
     }
 }
 
-/// Which WAL is of this generation: what goes on behind a position that a restore chose, and what leads there.
+/// Defines which WAL belongs to the current generation: the history up to the position that a
+/// restore chose, and all later epochs.
 ///
-/// The surprise: it stays for ever. A host that was away for months may come back with a longer history that was given
-/// up long ago.
+/// It is kept permanently, because a host that was down for months may return with a longer history
+/// that was abandoned long ago.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Trunk {
-    /// The newest epoch of the generation before.
+    /// The last epoch of the previous generation.
     pub after: Epoch,
-    /// What it goes on from.
+    /// The generation's starting point.
     pub root: Root,
-    /// Until the generation's first primary is activated nothing counts but this data.
+    /// The only valid data directory until the generation's first primary is activated.
     pub copy: Option<(MemberName, Incarnation)>,
 }
 
-/// What a generation goes on from.
+/// The starting point of a generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Root {
-    /// This position, and what leads to it.
+    /// A WAL position and the history that leads to it.
     Place {
         /// The timeline.
         timeline: TimelineId,
-        /// Where on it.
+        /// The LSN on that timeline.
         end: Lsn,
     },
-    /// A restore was undone: whatever counted before it. Its primaries need not be in the ledger as promoted, nor one
-    /// line: the last of them may be lost, and somebody else the best that is left.
+    /// A restore was undone, so all WAL that was valid before it is valid again. This cannot be a
+    /// single position: those epochs may not have been promoted and may have diverged, and if the
+    /// last primary is lost, another member has the best remaining copy.
     Undone {
-        /// The newest epoch before the restore.
+        /// The latest epoch before the restore.
         epoch: Epoch,
-        /// What counted then.
+        /// The lineage before the restore.
         trunk: Option<Box<Trunk>>,
     },
 }
 
 impl Trunk {
-    /// Whether WAL that ends there is of this generation.
-    fn has(&self, ledger: &Ledger, place: (TimelineId, Lsn), epoch: Epoch) -> bool {
+    /// Whether WAL that ends at this position belongs to the generation.
+    fn has(&self, ledger: &Ledger, position: (TimelineId, Lsn), epoch: Epoch) -> bool {
         epoch > self.after
             || match &self.root {
-                Root::Place { timeline, end } => is_on_line(ledger, place, (*timeline, *end)),
+                Root::Place { timeline, end } => is_on_line(ledger, position, (*timeline, *end)),
                 Root::Undone { epoch: last, trunk } => {
                     let before = trunk.as_ref();
-                    epoch <= *last && before.is_none_or(|it| it.has(ledger, place, epoch))
+                    epoch <= *last && before.is_none_or(|lineage| lineage.has(ledger, position, epoch))
                 }
             }
     }
 }
 
 impl ClusterState {
-    /// Whether this data may have a say in who is primary: it is of this generation.
+    /// Whether this data directory belongs to the current generation, and so counts in a failover.
     pub fn counts(
         &self,
-        (member, life): (&MemberName, Incarnation),
+        (member, incarnation): (&MemberName, Incarnation),
         (timeline, end): (TimelineId, Lsn),
     ) -> bool {
         let Some(trunk) = &self.trunk else {
             return true;
         };
         if let Some((copier, copy)) = &trunk.copy {
-            return copier == member && *copy == life;
+            return copier == member && *copy == incarnation;
         }
         let position = self.ledger.position(timeline, end);
-        position.is_some_and(|it| trunk.has(&self.ledger, (timeline, end), it.epoch))
+        position.is_some_and(|position_in_ledger| trunk.has(&self.ledger, (timeline, end), position_in_ledger.epoch))
     }
 
-    /// The restored copy that the first primary of this generation is to be made of, until that is open.
+    /// The restored copy from which the generation's first primary must be promoted. `None` once
+    /// that primary is activated.
     pub fn awaited_copy(&self) -> Option<&(MemberName, Incarnation)> {
         self.trunk.as_ref()?.copy.as_ref()
     }
 
-    /// A restore was undone, and clients are not in again: members may still have to put back what they had.
+    /// Whether a restore was undone and no primary has been activated since. Members may still have
+    /// to put back their pre-restore data directories.
     pub fn is_coming_back(&self) -> bool {
         let restore = self.restore.as_ref();
-        let is_undone = restore.is_some_and(|it| it.stage == RestoreStage::Undone);
-        let after = self.trunk.as_ref().map_or(Epoch::NONE, |it| it.after);
+        let is_undone = restore.is_some_and(|restore| restore.stage == RestoreStage::Undone);
+        let after = self.trunk.as_ref().map_or(Epoch::NONE, |trunk| trunk.after);
         is_undone && self.live_rules.iter().any(|rule| rule.epoch <= after)
     }
 
-    /// A generation has begun and nobody was granted in it yet.
+    /// Whether a new generation has started and no epoch has been granted in it yet.
     pub fn has_turned(&self) -> bool {
         let trunk = self.trunk.as_ref();
         trunk.is_some_and(|trunk| trunk.after == self.epoch())

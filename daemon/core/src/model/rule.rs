@@ -1,6 +1,9 @@
-//! Rules: who must confirm a commit, and which sealed sets block them.
+//! Synchronous quorums: which standbys must acknowledge a commit, and when a failover is safe.
 //!
-//! Source: DESIGN section 7, hazards 4.1–4.3, model-durability H1, H5, H7.
+//! A member is *sealed* once it has durably stopped accepting WAL from the old primary. A quorum is
+//! *blocked* if the sealed members make further acknowledgements under it impossible. A failover
+//! loses no acknowledged commit if every live quorum is blocked. See `docs/internals/design.md`,
+//! section 7.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,17 +18,17 @@ use super::member::SealReport;
 use super::state::ClusterState;
 use super::timeline::TimelineId;
 
-/// (epoch, k, set S): a commit is acknowledged when k incarnations of S have flushed it.
+/// A synchronous quorum: a commit is acknowledged once `k` standbys in `set` have flushed it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
-    /// Its number; increases for ever.
+    /// The quorum's id. Ids only increase.
     pub id: RuleId,
-    /// The reign it belongs to.
+    /// The epoch that the quorum belongs to.
     pub epoch: Epoch,
-    /// How many of `set` must confirm.
+    /// The number of standbys that must acknowledge a commit.
     pub k: u32,
-    /// Who may confirm.
+    /// The standbys that may acknowledge a commit.
     pub set: BTreeMap<MemberName, Incarnation>,
 }
 
@@ -33,8 +36,7 @@ pub struct Rule {
 pub type SealedSet = BTreeSet<(MemberName, Incarnation)>;
 
 impl Rule {
-    /// Whether the sealed standbys alone make a further acknowledgement under this rule impossible:
-    /// `|S ∩ Q| ≥ |S| − k + 1`.
+    /// Whether the sealed standbys alone block this quorum: `|set ∩ sealed| ≥ |set| − k + 1`.
     pub fn is_blocked_by_standbys(&self, sealed: &SealedSet) -> bool {
         let in_both = self
             .set
@@ -44,8 +46,8 @@ impl Rule {
         in_both as u64 + u64::from(self.k) > self.set.len() as u64
     }
 
-    /// The rule PostgreSQL may mix from several while walsenders have not all taken the newest one:
-    /// (min k, union of the sets) [X27].
+    /// The joint quorum: the smallest `k` over the union of the sets. PostgreSQL can acknowledge
+    /// commits under this mixture until every walsender has reloaded the latest quorum.
     pub fn joint<'a>(rules: impl IntoIterator<Item = &'a Rule>) -> Option<Rule> {
         let mut rules = rules.into_iter();
         let mut joint = rules.next()?.clone();
@@ -53,7 +55,7 @@ impl Rule {
             joint.k = joint.k.min(rule.k);
             joint
                 .set
-                .extend(rule.set.iter().map(|(name, life)| (name.clone(), *life)));
+                .extend(rule.set.iter().map(|(name, incarnation)| (name.clone(), *incarnation)));
             joint.id = joint.id.max(rule.id);
         }
         Some(joint)
@@ -61,8 +63,8 @@ impl Rule {
 }
 
 impl Rule {
-    /// What it allows when everybody named is well: n − k standbys lost while writes go on, k − 1 lost
-    /// together with the primary. Source: hazards 4.2.
+    /// Describes the fault tolerance with n healthy standbys: writes continue if n − k are lost,
+    /// and no data is lost if k − 1 are lost together with the primary.
     pub fn worth(&self) -> String {
         let spare = (self.set.len() as u64).saturating_sub(u64::from(self.k));
         match self.k {
@@ -82,7 +84,7 @@ impl fmt::Display for Rule {
     }
 }
 
-/// The members and lives that have sealed.
+/// The names and incarnations of the sealed members.
 pub fn sealed_set(sealed: &[SealReport]) -> SealedSet {
     sealed
         .iter()
@@ -90,8 +92,8 @@ pub fn sealed_set(sealed: &[SealReport]) -> SealedSet {
         .collect()
 }
 
-/// Every rule under which an acknowledgement may exist: the live ones and, for an epoch that has
-/// several, their joint rule [X27].
+/// Every quorum under which a commit may have been acknowledged: the live quorums, plus the joint
+/// quorum of each epoch that has several.
 pub fn demanding(live: &[Rule]) -> Vec<Rule> {
     let mut rules = live.to_vec();
     let epochs: BTreeSet<Epoch> = live.iter().map(|rule| rule.epoch).collect();
@@ -104,50 +106,55 @@ pub fn demanding(live: &[Rule]) -> Vec<Rule> {
     rules
 }
 
-/// The rules the sealed members do not block; empty = a failover loses nothing.
+/// The quorums that the sealed members do not block. If there are none, a failover loses no data.
 ///
-/// A rule is blocked by enough of its standbys, by its own primary (same life of the data
-/// directory, sealed like any other), or by whoever was granted a later epoch and promoted: its Grant
-/// blocked the rule, so it has everything that was or ever will be acknowledged under it. Not the newest
-/// one alone: a primary that waited for confirmations, died and died again in its next promotion has lost
-/// nothing by that. Source: DESIGN section 7; model-durability H5.
+/// A quorum is blocked if any of these is sealed:
+///
+/// - enough of its standbys;
+/// - its own primary, with the same incarnation;
+/// - a member promoted in a later epoch. That member's grant blocked the quorum, so it has every
+///   commit that was or will be acknowledged under it.
+///
+/// Any later promoted epoch counts, not only the latest grant: a primary that crashes before
+/// activation and again during its next promotion has lost no data.
 pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<Rule> {
     let set = sealed_set(sealed);
-    let promoted = state.ledger.entries.iter().filter(|it| it.fork.is_some());
+    let promoted = state.ledger.entries.iter().filter(|entry| entry.fork.is_some());
     let newest = promoted
-        .filter(|it| set.contains(&(it.member.clone(), it.incarnation)))
-        .map(|it| it.epoch)
+        .filter(|entry| set.contains(&(entry.member.clone(), entry.incarnation)))
+        .map(|entry| entry.epoch)
         .max();
     demanding(&state.live_rules)
         .into_iter()
         .filter(|rule| {
-            let own = state.ledger.of_epoch(rule.epoch);
-            let is_own_sealed =
-                own.is_some_and(|entry| set.contains(&(entry.member.clone(), entry.incarnation)));
+            let primary = state.ledger.of_epoch(rule.epoch);
+            let is_primary_sealed =
+                primary.is_some_and(|entry| set.contains(&(entry.member.clone(), entry.incarnation)));
             let is_overtaken = newest.is_some_and(|epoch| rule.epoch < epoch);
-            !(is_own_sealed || is_overtaken || rule.is_blocked_by_standbys(&set))
+            !(is_primary_sealed || is_overtaken || rule.is_blocked_by_standbys(&set))
         })
         .collect()
 }
 
-/// Whose seals would help: the standbys of the rules that are not blocked, and their primaries.
+/// The unsealed standbys and primaries of the unblocked quorums, whose seals would allow a
+/// failover.
 pub fn missing(state: &ClusterState, sealed: &[SealReport]) -> BTreeSet<MemberName> {
     let set = sealed_set(sealed);
     let mut missing = BTreeSet::new();
     for rule in unblocked(state, sealed) {
-        let own = state
+        let primary = state
             .ledger
             .of_epoch(rule.epoch)
             .map(|entry| (entry.member.clone(), entry.incarnation));
-        let needed = rule.set.into_iter().chain(own);
-        missing.extend(needed.filter(|one| !set.contains(one)).map(|one| one.0));
+        let needed = rule.set.into_iter().chain(primary);
+        missing.extend(needed.filter(|standby| !set.contains(standby)).map(|standby| standby.0));
     }
     missing
 }
 
-/// Whether WAL that ends at (`timeline`, `end`) is a prefix of what ends at (`parent`, `start`):
-/// only then may a receiver begin under a sync name of the epoch that starts there
-/// [model-durability H2].
+/// Whether WAL that ends at (`timeline`, `end`) is a prefix of WAL that ends at (`parent`,
+/// `start`). Only then may a standby stream as a synchronous standby of the epoch that starts
+/// there.
 pub fn is_on_line(
     ledger: &Ledger,
     (timeline, end): (TimelineId, Lsn),
@@ -157,8 +164,8 @@ pub fn is_on_line(
         && (timeline != parent || end <= start)
 }
 
-/// Whether a flush position proves that everything up to `x` is there: at least X, and not beyond
-/// what the primary itself has flushed, which only a diverged standby shows [model-durability H12].
+/// Whether a standby's flush LSN shows that it has all WAL up to `x`. An LSN beyond the primary's
+/// flush LSN does not count, because only a diverged standby reports one.
 pub fn counts_for(x: Lsn, flushed: Lsn, primary_flushed: Lsn) -> bool {
     flushed >= x && flushed <= primary_flushed
 }
@@ -195,21 +202,21 @@ mod tests {
         assert!(rule(2, &["b", "c"]).is_blocked_by_standbys(&sealed(&["c"])));
         assert!(
             !rule(0, &[]).is_blocked_by_standbys(&sealed(&["b", "c"])),
-            "k = 0 never is"
+            "k = 0 is never blocked"
         );
         assert!(
             rule(1, &[]).is_blocked_by_standbys(&sealed(&[])),
-            "the fence always is"
+            "the fence is always blocked"
         );
     }
 
-    /// Found by the simulation in `strict`: b was copied anew from c, which waited for it; c died, was
-    /// granted again, and died before it was promoted.
+    /// In `strict` mode, b is re-cloned from c while c waits for it. Then c crashes, is granted a
+    /// new epoch, and crashes again before its promotion.
     #[test]
     fn whoever_was_promoted_later_blocks_older_rules_also_when_its_next_grant_failed() {
-        let seal = |name: &str, life: u32| SealReport {
+        let seal = |name: &str, incarnation: u32| SealReport {
             member: name.parse().expect("name"),
-            incarnation: Incarnation(life),
+            incarnation: Incarnation(incarnation),
             target: Epoch(4),
             timeline: TimelineId(3),
             end: Lsn(200),
@@ -233,18 +240,18 @@ mod tests {
             entry(2, "c", Some(Lsn(100))),
             entry(3, "c", None),
         ];
-        let blocked = |state: &ClusterState, life| {
-            unblocked(state, &[seal("b", 2), seal("c", life)]).is_empty()
+        let blocked = |state: &ClusterState, incarnation| {
+            unblocked(state, &[seal("b", 2), seal("c", incarnation)]).is_empty()
         };
         assert!(blocked(&state, 1));
-        assert!(!blocked(&state, 2), "another life of c proves nothing");
+        assert!(!blocked(&state, 2), "another incarnation of c does not count");
         state.ledger.entries[1].fork = None;
-        assert!(!blocked(&state, 1), "never promoted: it proves nothing");
+        assert!(!blocked(&state, 1), "an epoch that was never promoted does not count");
     }
 
     #[test]
     fn the_joint_rule_asks_for_the_smallest_k_of_the_union() {
-        let joint = Rule::joint([&rule(2, &["b", "c"]), &rule(1, &["d"])]).expect("two rules");
+        let joint = Rule::joint([&rule(2, &["b", "c"]), &rule(1, &["d"])]).expect("two quorums");
         assert_eq!(joint.k, 1);
         assert_eq!(joint.set.len(), 3);
     }

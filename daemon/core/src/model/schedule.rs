@@ -1,63 +1,63 @@
-//! What an operator wants done at a time: it becomes an ordinary request when it is due.
+//! Scheduled switchovers and restarts, which become ordinary requests when they are due.
 
 use serde::{Deserialize, Serialize};
 
 use super::ids::{MemberName, RequestId};
 use super::request::RequestKind;
 
-/// A moment of the wall clock. It says when something is begun, and nothing else goes by it.
+/// A wall-clock time. It only determines when an action starts; safety never depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Due {
-    /// Unix milliseconds.
+    /// The time in Unix milliseconds.
     pub unix_ms: u64,
-    /// The same in the operator's own time zone, ISO 8601, for people.
+    /// The time in the operator's time zone (ISO 8601), for display.
     pub text: String,
 }
 
-/// What is done then.
+/// A scheduled action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Work {
-    /// A planned hand-over.
+    /// A planned switchover.
     Switchover {
-        /// Who must be primary then; `None` does not check.
+        /// The member that must be primary when the switchover is due; `None` skips the check.
         from: Option<MemberName>,
         /// The new primary; `None` lets the leader choose.
         to: Option<MemberName>,
     },
     /// Restart PostgreSQL on a member.
     Restart {
-        /// Where.
+        /// The member to restart.
         member: MemberName,
-        /// What must be so then.
+        /// The conditions for the restart.
         conditions: Conditions,
     },
 }
 
-/// What must be so when a restart is due; otherwise it is dropped.
+/// The conditions that must hold when a restart is due. Otherwise the restart is dropped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Conditions {
-    /// What its PostgreSQL must be.
+    /// The role that the member must have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
-    /// Its server must be older than this version number, e.g. 150021.
+    /// The server version must be lower than this version number, such as 150021.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub older_than: Option<u32>,
-    /// Something must wait for a restart.
+    /// The member must have a pending restart.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub pending: bool,
-    /// How long the restart may take before it counts as failed. Unit: milliseconds.
+    /// The timeout of the restart, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_ms: Option<u64>,
-    /// The server that is to be restarted, by its start, Unix milliseconds: one that was started since
-    /// needs no restart. None: whatever runs.
+    /// The start time of the postmaster to restart, in Unix milliseconds. A server started since
+    /// then needs no restart. `None` restarts any server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub of_unix_ms: Option<u64>,
 }
 
-/// A role that a restart may be bound to.
+/// A role that a restart can be conditional on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -70,10 +70,10 @@ pub enum Role {
 }
 
 impl Role {
-    /// Every role there is.
+    /// All roles.
     pub const ALL: [Role; 3] = [Role::Primary, Role::Replica, Role::StandbyLeader];
 
-    /// As it is written.
+    /// The name used in the API and in output.
     pub fn word(self) -> &'static str {
         match self {
             Role::Primary => "primary",
@@ -82,13 +82,13 @@ impl Role {
         }
     }
 
-    /// The role with this word.
-    pub fn of(word: &str) -> Option<Role> {
-        Role::ALL.into_iter().find(|role| role.word() == word)
+    /// Parses a role name.
+    pub fn of(name: &str) -> Option<Role> {
+        Role::ALL.into_iter().find(|role| role.word() == name)
     }
 }
 
-/// Of each there is one at most.
+/// A schedule slot. Each slot holds at most one schedule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Slot {
@@ -98,26 +98,26 @@ pub enum Slot {
     Restart(MemberName),
 }
 
-/// Something that is to be done at a time.
+/// An action scheduled for a given time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
-    /// Of the request that it becomes; chosen by the client.
+    /// The id of the resulting request, chosen by the client.
     pub id: RequestId,
-    /// What.
+    /// The action.
     pub work: Work,
-    /// When.
+    /// When the action is due.
     pub due: Due,
-    /// Who asked, and why, as they said.
+    /// The actor and the reason, as given by the client.
     pub by: String,
-    /// When it was recorded, Unix milliseconds, as the proposing member's clock had it. Display only.
+    /// When the schedule was recorded, in Unix milliseconds on the proposer's clock. Display only.
     pub at_unix_ms: u64,
-    /// Log index of its record.
+    /// The log index that recorded the schedule.
     pub index: u64,
 }
 
 impl Work {
-    /// Which of the places for schedules it takes.
+    /// The slot that this action occupies.
     pub fn slot(&self) -> Slot {
         match self {
             Work::Switchover { .. } => Slot::Switchover,
@@ -125,7 +125,7 @@ impl Work {
         }
     }
 
-    /// The request it becomes.
+    /// The kind of the resulting request.
     pub fn kind(&self) -> RequestKind {
         match self {
             Work::Switchover { to, .. } => RequestKind::Switchover { to: to.clone() },
@@ -135,7 +135,7 @@ impl Work {
         }
     }
 
-    /// How long that may take, when it was said.
+    /// The timeout of the resulting request, if one was given.
     pub fn limit_ms(&self) -> Option<u64> {
         match self {
             Work::Switchover { .. } => None,
@@ -143,7 +143,7 @@ impl Work {
         }
     }
 
-    /// Every member it names.
+    /// Every member that the action names.
     pub fn members(&self) -> Vec<&MemberName> {
         match self {
             Work::Switchover { from, to } => from.iter().chain(to).collect(),
@@ -172,24 +172,24 @@ impl std::fmt::Display for Work {
 
 impl std::fmt::Display for Conditions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut each = Vec::new();
+        let mut conditions = Vec::new();
         if let Some(role) = self.role {
-            each.push(format!("it is {}", role.word()));
+            conditions.push(format!("it is {}", role.word()));
         }
         if let Some(version) = self.older_than {
-            each.push(format!("its version is below {}", version_text(version)));
+            conditions.push(format!("its version is below {}", version_text(version)));
         }
         if self.pending {
-            each.push("something waits for a restart".to_owned());
+            conditions.push("something waits for a restart".to_owned());
         }
-        match each.is_empty() {
+        match conditions.is_empty() {
             true => Ok(()),
-            false => write!(f, " if {}", each.join(" and ")),
+            false => write!(f, " if {}", conditions.join(" and ")),
         }
     }
 }
 
-/// A server version number as people write it: 150021 is 15.21, 90624 is 9.6.24.
+/// Formats a server version number: 150021 is 15.21, and 90624 is 9.6.24.
 pub fn version_text(number: u32) -> String {
     match number {
         0..100_000 => {
@@ -200,10 +200,11 @@ pub fn version_text(number: u32) -> String {
     }
 }
 
-/// Reads `15.21` or `9.6.24` into the number PostgreSQL itself has for it.
+/// Parses `15.21` or `9.6.24` into a server version number.
 ///
 /// # Errors
-/// It is none; Patroni's sentence.
+///
+/// The version is invalid. The message matches Patroni's.
 pub fn version_number(text: &str) -> Result<u32, String> {
     let parts: Result<Vec<u32>, _> = text.split('.').map(str::parse).collect();
     let parts = parts.map_err(|_| format!("Invalid PostgreSQL version: {text}"))?;
@@ -234,7 +235,7 @@ mod tests {
     fn versions_are_read_as_patroni_reads_them() {
         assert_eq!(version_number("15.21"), Ok(150_021));
         assert_eq!(version_number("9.6.24"), Ok(90_624));
-        for (text, words) in [
+        for (text, expected) in [
             ("fifteen", "Invalid PostgreSQL version: fifteen"),
             ("15.x", "Invalid PostgreSQL version: 15.x"),
             ("15", "X.Y or X.Y.Z is accepted: 15"),
@@ -242,8 +243,8 @@ mod tests {
             ("1.2.3.4", "X.Y or X.Y.Z is accepted"),
             ("4000000000.1", "X.Y or X.Y.Z is accepted"),
         ] {
-            let refused = version_number(text).expect_err(text);
-            assert!(refused.contains(words), "{refused}");
+            let error = version_number(text).expect_err(text);
+            assert!(error.contains(expected), "{error}");
         }
     }
 

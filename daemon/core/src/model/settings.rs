@@ -1,4 +1,4 @@
-//! Settings: replicated, changed at run time by a command; limits are checked here.
+//! Cluster settings, which are replicated through Raft and can be changed at run time.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -15,24 +15,24 @@ use super::recurrence::Recurrence;
 use super::slots::PermanentSlot;
 use super::standby_cluster::RemotePrimary;
 
-/// Who must confirm a commit.
+/// The durability mode: which standbys must acknowledge a commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// `k` standbys, or as many as there are; none left: nobody, by the protocol, and back. No
-    /// automatic failover loses an acknowledged write. What a new cluster starts with: the one place
-    /// that says so.
+    /// `k` standbys, or as many as are available. With none left, the cluster falls back to
+    /// asynchronous commits until one returns. No automatic failover loses an acknowledged write.
+    /// This is the only definition of the default mode for new clusters.
     #[default]
     Sync,
-    /// Never fewer than `k_min` standbys: without them writes wait.
+    /// At least `k_min` standbys. Writes block while fewer are available.
     Strict,
-    /// Nobody but the primary: a failover may lose the last transactions, at most
+    /// No standby. A failover may lose the latest transactions, up to
     /// `maximum_lag_on_failover_bytes` of WAL.
     Async,
 }
 
 impl Mode {
-    /// As written in files and shown to people.
+    /// The name used in files and output.
     pub fn word(self) -> &'static str {
         match self {
             Mode::Sync => "sync",
@@ -49,11 +49,11 @@ impl FromStr for Mode {
         [Mode::Sync, Mode::Strict, Mode::Async]
             .into_iter()
             .find(|mode| mode.word() == text)
-            .ok_or_else(|| format!("`{text}` is no mode (sync, strict or async)"))
+            .ok_or_else(|| format!("invalid mode `{text}` (expected sync, strict or async)"))
     }
 }
 
-/// The part of the settings that says who must confirm a commit; changed as a whole.
+/// The synchronous replication settings, which are changed together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Durability {
@@ -67,7 +67,7 @@ pub struct Durability {
     pub zones: BTreeMap<MemberName, String>,
 }
 
-/// What is set for one member at run time, over what its config file announces.
+/// Run-time settings of one member, which override its config file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemberSettings {
@@ -89,16 +89,16 @@ pub struct MemberSettings {
     /// See [`Tags::sync_priority`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_priority: Option<u32>,
-    /// See [`Tags::custom`]; each wins over the announced one.
+    /// See [`Tags::custom`]. Each overrides the announced tag of the same name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
-    /// PostgreSQL parameters of this member; they win over all others, its config file's included.
+    /// PostgreSQL parameters of this member. They override all others, including its config file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
 }
 
 impl MemberSettings {
-    /// The tags with these in their place.
+    /// Returns the announced tags with these overrides applied.
     pub fn over(&self, announced: &Tags) -> Tags {
         let mut custom = announced.custom.clone();
         custom.extend(self.tags.clone());
@@ -114,76 +114,77 @@ impl MemberSettings {
     }
 }
 
-/// More confirmations than this are never useful, and a typing error is likelier.
+/// The maximum of `k`. A larger value is never useful and is probably a typo.
 pub const MOST_CONFIRMATIONS: u32 = 8;
 
-/// The whole document. Unknown keys are refused.
+/// All cluster settings. Unknown keys are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
-    /// Times of lease and Raft.
+    /// The lease and Raft timing.
     pub preset: Preset,
     /// Durability mode.
     pub mode: Mode,
-    /// How many standbys confirm a commit, outside `async`. Default 1.
+    /// The number of standbys that acknowledge a commit, except in `async` mode. Default: 1.
     #[serde(skip_serializing_if = "is_one")]
     pub k: u32,
-    /// In `strict`: never fewer than so many. Default 1.
+    /// The minimum number of synchronous standbys in `strict` mode. Default: 1.
     #[serde(skip_serializing_if = "is_one")]
     pub k_min: u32,
-    /// The failure domain of each member. With zones, any `k` confirmations and the primary lie in
-    /// at least two of them, as long as a standby of another zone can confirm.
+    /// The failure domain of each member. If zones are set, the primary and any `k` acknowledging
+    /// standbys span at least two zones, as long as a standby in another zone is available.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<MemberName, String>,
-    /// What is set for single members.
+    /// Per-member settings.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<MemberName, MemberSettings>,
-    /// In `async`: a standby further behind the primary's last report than this is no candidate.
-    /// Unit: bytes. Default 1 MiB, as Patroni's.
+    /// In `async` mode, a standby that lags the primary's last report by more bytes than this is
+    /// not promoted. Default: 1 MiB, as in Patroni.
     pub maximum_lag_on_failover_bytes: u64,
-    /// How long sealing waits for the seal of a member that is heard but has not sealed yet, before
-    /// choosing among the others. Unit: milliseconds.
+    /// How long a failover waits for a reachable member to seal before choosing among the others,
+    /// in milliseconds.
     pub seal_patience_ms: u64,
-    /// A primary whose durable probe has not succeeded for this long loses its lease [H6].
-    /// Unit: milliseconds.
+    /// A primary loses its lease if its durable write probe has not succeeded for this many
+    /// milliseconds.
     pub probe_limit_ms: u64,
-    /// Sessions open on a standby survive its promotion: their writes are safe, but until
-    /// `Activate` they may read rows a later primary lacks.
+    /// Whether sessions on a standby survive its promotion. Their writes are safe, but until the
+    /// epoch is activated they may read rows that a later primary lacks.
     pub keep_standby_sessions: bool,
-    /// A member whose host sorts text by another version of a library than the primary's may be promoted. Default:
-    /// not, since its indexes would be wrong [L4].
+    /// Whether a member whose collation library version differs from the primary's may be promoted.
+    /// Default: no, because its indexes would be corrupt.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accept_other_collations: bool,
-    /// This is a standby cluster: all its data comes from there. Default: a cluster with a primary of its own.
+    /// The remote primary, if this is a standby cluster. Default: the cluster has its own primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby_cluster: Option<RemotePrimary>,
-    /// When the cluster takes a base backup by itself. Default: never.
+    /// When base backups are taken. Default: never.
     #[serde(skip_serializing_if = "Recurrence::is_off")]
     pub backup_schedule: Recurrence,
-    /// What is proven and deleted by schedule, and what is promised.
+    /// Backup verification, retention, scrubbing and recovery objectives.
     #[serde(skip_serializing_if = "RecoverySettings::is_default")]
     pub recovery: RecoverySettings,
-    /// PostgreSQL parameters of every member; a member's own config file wins over them.
+    /// PostgreSQL parameters for every member. A member's config file overrides them.
     pub parameters: BTreeMap<String, String>,
-    /// The same, of whoever is the primary; they win over those of every member.
+    /// PostgreSQL parameters for the primary. They override `parameters`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub primary_parameters: BTreeMap<String, String>,
-    /// The same, of the standbys.
+    /// PostgreSQL parameters for standbys. They override `parameters`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub standby_parameters: BTreeMap<String, String>,
-    /// Lines of `pg_hba.conf` and `pg_ident.conf`, below clusterd's own and above those of the member's
-    /// config file.
+    /// `pg_hba.conf` and `pg_ident.conf` lines, placed after clusterd's own lines and before those
+    /// from the member's config file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub access: BTreeMap<AccessList, Lines>,
-    /// Slots that every primary has, by name.
+    /// Permanent replication slots that every primary has, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slots: BTreeMap<String, PermanentSlot>,
-    /// A member that is silent for longer loses its slots; 0: as long as it is a member. Unit: milliseconds.
+    /// A member's slots are dropped after it has been unreachable for this many milliseconds. 0
+    /// keeps them for as long as it is a member.
     #[serde(skip_serializing_if = "is_zero")]
     pub member_slots_ttl_ms: u64,
 }
 
-/// What a server does, as far as its parameters depend on it.
+/// The role of a server, for selecting its parameters and access rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Out of recovery.
@@ -220,12 +221,12 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The times of the preset in force.
+    /// The timing of the current preset.
     pub fn times(&self) -> LeaseTimes {
         self.preset.times()
     }
 
-    /// The PostgreSQL parameters of a server in this role, without its member's own.
+    /// The PostgreSQL parameters of a server in `role`, without per-member parameters.
     pub fn parameters_of(&self, role: Role) -> BTreeMap<String, String> {
         let of_role = match role {
             Role::Primary => &self.primary_parameters,
@@ -236,14 +237,14 @@ impl Settings {
         all
     }
 
-    /// What is set for one member at run time.
+    /// The PostgreSQL parameters set for one member at run time.
     pub fn parameters_of_member(&self, member: &MemberName) -> BTreeMap<String, String> {
-        let own = self.members.get(member);
-        own.map(|own| own.parameters.clone()).unwrap_or_default()
+        let overrides = self.members.get(member);
+        overrides.map(|overrides| overrides.parameters.clone()).unwrap_or_default()
     }
 
-    /// The lines of `pg_hba.conf`, or of `pg_ident.conf`, of a server in this role: each with its key, in
-    /// the order in which they are looked at.
+    /// The `pg_hba.conf` or `pg_ident.conf` lines for a server in `role`, with their settings keys,
+    /// in matching order.
     pub fn access_of(&self, role: Role, is_hba: bool) -> Vec<(String, String)> {
         let lists = AccessList::of(role, is_hba).into_iter();
         let lines = |list: AccessList| {
@@ -253,14 +254,14 @@ impl Settings {
         lists.flat_map(lines).collect()
     }
 
-    /// Whether a member's PostgreSQL gets something else by `next`.
+    /// Whether changing to `next` affects PostgreSQL's parameters, access rules or slots.
     pub fn is_news_for_postgres(&self, next: &Settings) -> bool {
         self.parameter_maps() != next.parameter_maps()
             || self.access != next.access
             || self.slots != next.slots
     }
 
-    /// Who must confirm a commit.
+    /// The synchronous replication settings.
     pub fn durability(&self) -> Durability {
         Durability {
             mode: self.mode,
@@ -270,7 +271,7 @@ impl Settings {
         }
     }
 
-    /// Puts the part that says who must confirm a commit.
+    /// Replaces the synchronous replication settings.
     pub fn set_durability(&mut self, durability: Durability) {
         self.mode = durability.mode;
         self.k = durability.k;
@@ -278,7 +279,7 @@ impl Settings {
         self.zones = durability.zones;
     }
 
-    /// How many confirmations are wanted when everybody is there: 0 in `async`.
+    /// The number of acknowledgements required when all standbys are available; 0 in `async` mode.
     pub fn wanted_k(&self) -> u32 {
         match self.mode {
             Mode::Async => 0,
@@ -293,14 +294,14 @@ impl Settings {
     }
 }
 
-/// Defaults are not stored: a member of a version that has no such key still reads the others.
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde wants a reference")]
+/// Defaults are not serialized, so older versions that lack the key can still read the settings.
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_one(number: &u32) -> bool {
     *number == 1
 }
 
-/// The same.
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde wants a reference")]
+/// See [`is_one`].
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }

@@ -1,5 +1,7 @@
-//! A change of the settings, key by key: what is not named stays as it is, so two operators who
-//! change different keys at the same time do not undo each other. Or the whole document at once.
+//! A change to individual settings, or a replacement of all of them.
+//!
+//! Keys that are not named keep their values, so concurrent changes to different keys do not
+//! overwrite each other.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +16,16 @@ use super::settings::{MemberSettings, Mode, Settings};
 use super::slots::PermanentSlot;
 use super::standby_cluster::RemotePrimary;
 
-/// For single members: none takes the value away, so that what its config file says counts again.
+/// Per-member values. `None` removes the override, so the member's config file applies again.
 pub type OfMembers<T> = BTreeMap<MemberName, Option<T>>;
-/// PostgreSQL parameters: none takes the value away.
+/// PostgreSQL parameter values. `None` removes the parameter.
 pub type ParameterChange = BTreeMap<String, Option<String>>;
 
-/// Only the keys that change. Stored in the log, so what it has is never renamed.
+/// The settings to change. This is stored in the Raft log, so fields must never be renamed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SettingsChange {
-    /// Everything is replaced by this first.
+    /// Replaces all settings before the other fields are applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub whole: Option<Box<Settings>>,
     /// See [`Settings::mode`].
@@ -53,13 +55,13 @@ pub struct SettingsChange {
     /// See [`Settings::accept_other_collations`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accept_other_collations: Option<bool>,
-    /// See [`Settings::standby_cluster`]; the inner none takes it away.
+    /// See [`Settings::standby_cluster`]. `Some(None)` removes it.
     #[serde(deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     pub standby_cluster: Option<Option<RemotePrimary>>,
     /// See [`Settings::backup_schedule`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_schedule: Option<Recurrence>,
-    /// See [`Settings::recovery`]; one after the other.
+    /// See [`Settings::recovery`]. Applied in order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub recovery: Vec<RecoverySetting>,
     /// See [`Settings::zones`].
@@ -98,10 +100,10 @@ pub struct SettingsChange {
     /// See [`MemberSettings::parameters`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub member_parameters: BTreeMap<MemberName, ParameterChange>,
-    /// See [`Settings::access`]; one after the other.
+    /// See [`Settings::access`]. Applied in order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub access: Vec<AccessChange>,
-    /// See [`Settings::slots`]; none takes one away.
+    /// See [`Settings::slots`]. `None` removes a slot.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slots: BTreeMap<String, Option<PermanentSlot>>,
     /// See [`Settings::member_slots_ttl_ms`].
@@ -110,7 +112,7 @@ pub struct SettingsChange {
 }
 
 impl SettingsChange {
-    /// The whole document at once.
+    /// A change that replaces all settings.
     pub fn to(settings: Settings) -> SettingsChange {
         SettingsChange {
             whole: Some(Box::new(settings)),
@@ -118,7 +120,7 @@ impl SettingsChange {
         }
     }
 
-    /// The settings with this change in them; whether they will do is not looked at.
+    /// Returns `settings` with this change applied. The result is not validated.
     pub fn applied_to(&self, settings: &Settings) -> Settings {
         let mut next = match &self.whole {
             Some(whole) => (**whole).clone(),
@@ -142,8 +144,8 @@ impl SettingsChange {
         if let Some(schedule) = &self.backup_schedule {
             next.backup_schedule = schedule.clone();
         }
-        for one in &self.recovery {
-            next.recovery.set(one);
+        for entry in &self.recovery {
+            next.recovery.set(entry);
         }
         put(&self.zones, &mut next.zones);
         put(&self.parameters, &mut next.parameters);
@@ -151,38 +153,38 @@ impl SettingsChange {
         put(&self.standby_parameters, &mut next.standby_parameters);
         put(&self.slots, &mut next.slots);
         next.member_slots_ttl_ms = self.member_slots_ttl_ms.unwrap_or(next.member_slots_ttl_ms);
-        for one in &self.access {
-            one.put(&mut next.access);
+        for entry in &self.access {
+            entry.put(&mut next.access);
         }
         let members = &mut next.members;
-        each(&self.nosync, members, |own| &mut own.nosync);
-        each(&self.sync_priority, members, |own| &mut own.sync_priority);
-        each(&self.nofailover, members, |own| &mut own.nofailover);
-        each(&self.failover_priority, members, |own| {
-            &mut own.failover_priority
+        each(&self.nosync, members, |overrides| &mut overrides.nosync);
+        each(&self.sync_priority, members, |overrides| &mut overrides.sync_priority);
+        each(&self.nofailover, members, |overrides| &mut overrides.nofailover);
+        each(&self.failover_priority, members, |overrides| {
+            &mut overrides.failover_priority
         });
-        each(&self.noloadbalance, members, |own| &mut own.noloadbalance);
-        each(&self.clonefrom, members, |own| &mut own.clonefrom);
+        each(&self.noloadbalance, members, |overrides| &mut overrides.noloadbalance);
+        each(&self.clonefrom, members, |overrides| &mut overrides.clonefrom);
         for (member, change) in &self.member_parameters {
-            let own = members.entry(member.clone()).or_default();
-            put(change, &mut own.parameters);
+            let overrides = members.entry(member.clone()).or_default();
+            put(change, &mut overrides.parameters);
         }
         for (member, change) in &self.member_tags {
-            let own = members.entry(member.clone()).or_default();
-            put(change, &mut own.tags);
+            let overrides = members.entry(member.clone()).or_default();
+            put(change, &mut overrides.tags);
         }
-        let nothing = MemberSettings::default();
-        members.retain(|_, own| *own != nothing);
+        let empty = MemberSettings::default();
+        members.retain(|_, overrides| *overrides != empty);
         next
     }
 }
 
-/// A key that is there and null is a value of its own.
+/// Deserializes an explicit `null` as `Some(None)`, to distinguish it from a missing key.
 fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
 }
 
-/// Puts what has a value, takes away what has none.
+/// Inserts the entries that have a value and removes those that are `None`.
 fn put<K: Ord + Clone, V: Clone>(change: &BTreeMap<K, Option<V>>, into: &mut BTreeMap<K, V>) {
     for (key, value) in change {
         match value {
@@ -192,7 +194,7 @@ fn put<K: Ord + Clone, V: Clone>(change: &BTreeMap<K, Option<V>>, into: &mut BTr
     }
 }
 
-/// The same for one field of single members.
+/// Applies per-member values to one field of [`MemberSettings`].
 fn each<T: Clone>(
     change: &OfMembers<T>,
     members: &mut BTreeMap<MemberName, MemberSettings>,

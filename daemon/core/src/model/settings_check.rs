@@ -1,4 +1,4 @@
-//! Whether a document of settings will do: every problem at once, each with what would.
+//! Validates settings and reports all problems at once.
 
 use std::collections::BTreeMap;
 
@@ -9,112 +9,114 @@ use super::settings::{Durability, MOST_CONFIRMATIONS, Mode, Settings};
 use super::{SettingsChange, access, archive_only, cascade, slots, standby_cluster};
 
 impl Settings {
-    /// Every value that will not do in a cluster of these members, as `key: what is wrong (what
-    /// would do)`.
+    /// Validates the settings for a cluster of these members. Returns one `key: message` entry per
+    /// problem.
     pub fn problems_among(&self, members: &BTreeMap<MemberName, MemberKind>) -> Vec<String> {
-        let mut found: Vec<String> = self
+        let mut messages: Vec<String> = self
             .times()
             .problems()
             .into_iter()
             .map(|text| format!("preset: {text}"))
             .collect();
         if self.seal_patience_ms > 60_000 {
-            found.push("seal_patience: more than a minute (at most 1min)".to_owned());
+            messages.push("seal_patience: must be at most 1min".to_owned());
         }
         if self.probe_limit_ms < 1000 {
-            found.push("probe_limit: a busy disk takes that long (at least 1s)".to_owned());
+            messages.push("probe_limit: must be at least 1s, because a busy disk can take that long".to_owned());
         }
-        found.extend(self.durability().problems_among(members));
-        found.extend(self.recovery.problems());
-        found.extend(access::problems(&self.access));
-        found.extend(slots::problems(&self.slots));
+        messages.extend(self.durability().problems_among(members));
+        messages.extend(self.recovery.problems());
+        messages.extend(access::problems(&self.access));
+        messages.extend(slots::problems(&self.slots));
         let remote = standby_cluster::REMOTE;
         if self.standby_cluster.is_some() && members.keys().any(|name| name.as_str() == remote) {
-            found.push(format!(
-                "standby_cluster: a member is called {remote} (another name: this one means the other cluster's primary)"
+            messages.push(format!(
+                "standby_cluster: the member name {remote} is reserved for the remote \
+                 primary (use another name)"
             ));
         }
         if (1..60_000).contains(&self.member_slots_ttl_ms) {
-            found.push(
-                "member_slots_ttl: a host that boots takes longer (at least 1min, or 0: never)"
+            messages.push(
+                "member_slots_ttl: must be at least 1min, to outlast a reboot (or 0 to keep \
+                 slots indefinitely)"
                     .to_owned(),
             );
         }
-        for (name, own) in &self.members {
+        for (name, overrides) in &self.members {
             match members.get(name) {
-                None => found.push(format!(
+                None => messages.push(format!(
                     "members.{name}: there is no member {name} (see `clusterctl list`)"
                 )),
-                Some(MemberKind::Witness) => found.push(format!(
-                    "members.{name}: a witness has no PostgreSQL (a member that has one)"
+                Some(MemberKind::Witness) => messages.push(format!(
+                    "members.{name}: a witness has no PostgreSQL (specify a database member)"
                 )),
                 Some(MemberKind::Database) => {}
             }
-            if own.nofailover == Some(true)
-                && own.failover_priority.is_some_and(|priority| priority > 0)
+            if overrides.nofailover == Some(true)
+                && overrides.failover_priority.is_some_and(|priority| priority > 0)
             {
-                found.push(format!(
+                messages.push(format!(
                     "members.{name}.failover_priority: contradicts nofailover (keep one)"
                 ));
             }
-            if let Some(named) = own.tags.get(cascade::KEY)
-                && let Some(why) = self.no_source(name, named, members)
+            if let Some(upstream) = overrides.tags.get(cascade::KEY)
+                && let Some(reason) = self.no_source(name, upstream, members)
             {
-                found.push(format!("members.{name}.{}: {why}", cascade::KEY));
+                messages.push(format!("members.{name}.{}: {reason}", cascade::KEY));
             }
-            let archive_only = own.tags.get(archive_only::KEY);
-            if let Some(other) = archive_only.filter(|it| !["true", "false"].contains(&it.as_str()))
+            let archive_only = overrides.tags.get(archive_only::KEY);
+            if let Some(other) = archive_only.filter(|value| !["true", "false"].contains(&value.as_str()))
             {
-                found.push(format!(
-                    "members.{name}.{}: `{other}` is neither true nor false",
+                messages.push(format!(
+                    "members.{name}.{}: invalid value `{other}` (expected true or false)",
                     archive_only::KEY
                 ));
             }
-            if own.nosync == Some(true) && own.sync_priority.is_some_and(|priority| priority > 0) {
-                found.push(format!(
+            if overrides.nosync == Some(true) && overrides.sync_priority.is_some_and(|priority| priority > 0) {
+                messages.push(format!(
                     "members.{name}.sync_priority: contradicts nosync (keep one)"
                 ));
             }
         }
-        for (place, parameters) in self.parameter_maps() {
+        for (prefix, parameters) in self.parameter_maps() {
             if parameters.len() > parameters::MOST {
-                found.push(format!("{place}: too many (at most {})", parameters::MOST));
+                messages.push(format!("{prefix}: too many (at most {})", parameters::MOST));
             }
-            found.extend(parameters.iter().filter_map(|(name, value)| {
+            messages.extend(parameters.iter().filter_map(|(name, value)| {
                 let text = parameters::stored_problem(name, value)?;
-                Some(format!("{place}.{name}: {text}"))
+                Some(format!("{prefix}.{name}: {text}"))
             }));
         }
-        found
+        messages
     }
 
-    /// Why a member cannot stream from the one that is named for it here, if so.
+    /// Why `member` cannot stream from the configured upstream, or `None` if it can.
     fn no_source(
         &self,
         member: &MemberName,
-        named: &str,
+        upstream: &str,
         members: &BTreeMap<MemberName, MemberKind>,
     ) -> Option<String> {
-        let mut at: MemberName = match named.parse() {
+        let mut current: MemberName = match upstream.parse() {
             Ok(name) => name,
-            Err(why) => return Some(format!("`{named}`: {why}")),
+            Err(reason) => return Some(format!("`{upstream}`: {reason}")),
         };
-        if members.get(&at) != Some(&MemberKind::Database) {
-            return Some(format!("there is no member {named} with a PostgreSQL"));
+        if members.get(&current) != Some(&MemberKind::Database) {
+            return Some(format!("there is no database member {upstream}"));
         }
         for _ in members {
-            if at == *member {
+            if current == *member {
                 return Some(format!(
-                    "the way over {named} comes back to it, and no WAL would"
+                    "streaming from {upstream} would create a replication cycle"
                 ));
             }
-            let next = self.members.get(&at)?.tags.get(cascade::KEY)?;
-            at = next.parse().ok()?;
+            let next = self.members.get(&current)?.tags.get(cascade::KEY)?;
+            current = next.parse().ok()?;
         }
         None
     }
 
-    /// Every map of PostgreSQL parameters, by the prefix of its keys.
+    /// Every map of PostgreSQL parameters, with the prefix of its settings keys.
     pub fn parameter_maps(&self) -> Vec<(String, &BTreeMap<String, String>)> {
         let mut maps = vec![
             ("parameters".to_owned(), &self.parameters),
@@ -124,7 +126,7 @@ impl Settings {
         maps.extend(
             self.members
                 .iter()
-                .map(|(name, own)| (format!("members.{name}.parameters"), &own.parameters)),
+                .map(|(name, overrides)| (format!("members.{name}.parameters"), &overrides.parameters)),
         );
         maps
     }
@@ -140,44 +142,44 @@ impl Settings {
 
     /// Problems that are refused in new input but tolerated in stored settings.
     pub fn input_problems(&self) -> Vec<String> {
-        let mut found = access::input_problems(&self.access);
-        for (place, parameters) in self.parameter_maps() {
+        let mut messages = access::input_problems(&self.access);
+        for (prefix, parameters) in self.parameter_maps() {
             let directives = parameters
                 .iter()
                 .filter(|(name, _)| parameters::is_directive(name));
-            found.extend(directives.filter_map(|(name, value)| {
+            messages.extend(directives.filter_map(|(name, value)| {
                 Some(format!(
-                    "{place}.{name}: {}",
+                    "{prefix}.{name}: {}",
                     parameters::problem(name, value)?
                 ))
             }));
         }
-        found
+        messages
     }
 
-    /// What of `next` only a config file may say, compared with what is there already.
+    /// Checks the values that `next` adds or changes against the restrictions for network input.
     pub fn problems_from_afar(&self, next: &Settings) -> Vec<String> {
         let before: BTreeMap<String, String> = self.rows().into_iter().collect();
-        let mut found = next.input_problems();
+        let mut messages = next.input_problems();
         let unchanged = next
             .rows()
             .into_iter()
             .filter(|(key, value)| before.get(key) == Some(value));
         let unchanged: Vec<String> = unchanged.map(|(key, _)| format!("{key}: ")).collect();
-        found.retain(|problem| !unchanged.iter().any(|key| problem.starts_with(key)));
-        for (place, parameters) in next.parameter_maps() {
+        messages.retain(|problem| !unchanged.iter().any(|key| problem.starts_with(key)));
+        for (prefix, parameters) in next.parameter_maps() {
             for (name, value) in parameters {
-                let key = format!("{place}.{name}");
+                let key = format!("{prefix}.{name}");
                 let is_new = before.get(&key) != Some(value);
                 if is_new
                     && parameters::problem(name, value).is_none()
                     && let Some(text) = parameters::problem_from_afar(name, value)
                 {
-                    found.push(format!("{key}: {text}"));
+                    messages.push(format!("{key}: {text}"));
                 }
             }
         }
-        found
+        messages
     }
 }
 
@@ -189,54 +191,54 @@ impl SettingsChange {
 }
 
 impl Durability {
-    /// Every value that will not do, as `key: what is wrong (what would do)`.
+    /// Validates the values on their own and returns one `key: message` entry per problem.
     pub fn problems(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut messages = Vec::new();
         if self.k == 0 {
-            found.push("k: nobody would confirm (at least 1, or mode `async`)".to_owned());
+            messages.push("k: must be at least 1 (use mode `async` for no synchronous standby)".to_owned());
         }
         if self.k > MOST_CONFIRMATIONS {
-            found.push(format!("k: too many (at most {MOST_CONFIRMATIONS})"));
+            messages.push(format!("k: too many (at most {MOST_CONFIRMATIONS})"));
         }
         if self.k_min == 0 {
-            found.push("k_min: 0 is mode `sync` (at least 1)".to_owned());
+            messages.push("k_min: must be at least 1 (use mode `sync` to allow writes without a standby)".to_owned());
         }
         if self.mode == Mode::Strict && self.k_min > self.k {
-            found.push(format!("k_min: more than k (at most {})", self.k));
+            messages.push(format!("k_min: must not exceed k (at most {})", self.k));
         }
         for (member, zone) in &self.zones {
             if zone.trim().is_empty() {
-                found.push(format!(
-                    "zones: the zone of {member} has no name (any text)"
+                messages.push(format!(
+                    "zones: the zone name of {member} must not be empty"
                 ));
             }
         }
-        found
+        messages
     }
 
-    /// The same, and what will not do in a cluster of these members.
+    /// Like [`Durability::problems`], and also validates against the cluster's members.
     pub fn problems_among(&self, members: &BTreeMap<MemberName, MemberKind>) -> Vec<String> {
-        let mut found = self.problems();
+        let mut messages = self.problems();
         let databases = members
             .values()
             .filter(|kind| **kind == MemberKind::Database)
             .count() as u64;
         if self.mode == Mode::Strict && u64::from(self.k_min) >= databases {
-            found.push(match databases.saturating_sub(1) {
-                0 => "mode: strict without a standby: every write would wait (sync, or another \
-                      member)"
+            messages.push(match databases.saturating_sub(1) {
+                0 => "mode: strict requires a standby, or every write would block (use sync, or \
+                 add a member)"
                     .to_owned(),
-                most => format!(
-                    "k_min: there are {most} standbys at most, every write would wait (at most \
-                     {most})"
+                standbys => format!(
+                    "k_min: exceeds the number of standbys, so every write would block (at \
+                     most {standbys})"
                 ),
             });
         }
         for member in self.zones.keys().filter(|name| !members.contains_key(name)) {
-            found.push(format!(
+            messages.push(format!(
                 "zones: there is no member {member} (see `clusterctl list`)"
             ));
         }
-        found
+        messages
     }
 }

@@ -1,4 +1,4 @@
-//! The settings as rows, how two documents differ, and which differences nobody asks for by mistake.
+//! Lists settings as rows, compares two sets of settings and detects changes that risk data loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,8 @@ use super::settings::{Mode, Settings};
 use super::units::{show_bytes, show_duration};
 
 impl Settings {
-    /// Every key that has a value, in the order of the document; values as `settings set` takes them.
+    /// Every key that has a value, in display order. Values are formatted as `settings set` accepts
+    /// them.
     pub fn rows(&self) -> Vec<(String, String)> {
         let milliseconds = |ms: u64| show_duration(std::time::Duration::from_millis(ms));
         let mut rows: Vec<(String, String)> = [
@@ -34,7 +35,7 @@ impl Settings {
         rows.extend(
             recovery
                 .iter()
-                .map(|one| (one.key().to_owned(), one.to_string())),
+                .map(|setting| (setting.key().to_owned(), setting.to_string())),
         );
         let mut put = |key: String, value: Option<String>| {
             rows.extend(value.map(|value| (key, value)));
@@ -44,21 +45,21 @@ impl Settings {
         for (name, zone) in &self.zones {
             put(format!("zones.{name}"), Some(zone.clone()));
         }
-        for (name, own) in &self.members {
-            let key = |word: &str| format!("members.{name}.{word}");
-            put(key("nofailover"), shown(own.nofailover));
-            put(key("failover_priority"), shown(own.failover_priority));
-            put(key("noloadbalance"), shown(own.noloadbalance));
-            put(key("clonefrom"), shown(own.clonefrom));
-            put(key("nosync"), shown(own.nosync));
-            put(key("sync_priority"), shown(own.sync_priority));
-            for (tag, value) in &own.tags {
+        for (name, overrides) in &self.members {
+            let key = |field: &str| format!("members.{name}.{field}");
+            put(key("nofailover"), shown(overrides.nofailover));
+            put(key("failover_priority"), shown(overrides.failover_priority));
+            put(key("noloadbalance"), shown(overrides.noloadbalance));
+            put(key("clonefrom"), shown(overrides.clonefrom));
+            put(key("nosync"), shown(overrides.nosync));
+            put(key("sync_priority"), shown(overrides.sync_priority));
+            for (tag, value) in &overrides.tags {
                 put(key(&format!("tags.{tag}")), Some(value.clone()));
             }
         }
-        for (place, parameters) in self.parameter_maps() {
+        for (prefix, parameters) in self.parameter_maps() {
             for (name, value) in parameters {
-                put(format!("{place}.{name}"), Some(value.clone()));
+                put(format!("{prefix}.{name}"), Some(value.clone()));
             }
         }
         for (name, slot) in &self.slots {
@@ -72,67 +73,68 @@ impl Settings {
         rows
     }
 
-    /// What differs, as `key old -> new`, in the order of the document.
+    /// The changed settings as `key old -> new`, in display order.
     pub fn differences(&self, next: &Settings) -> Vec<String> {
         let (old, new) = (self.rows(), next.rows());
         let before: BTreeMap<&str, &str> = pairs(&old);
         let after: BTreeMap<&str, &str> = pairs(&new);
-        let mut told = BTreeSet::new();
+        let mut listed = BTreeSet::new();
         let keys = new.iter().chain(&old).map(|(key, _)| key.as_str());
-        keys.filter(|key| told.insert(*key))
+        keys.filter(|key| listed.insert(*key))
             .filter(|key| before.get(key) != after.get(key))
             .map(|key| {
-                let of = |rows: &BTreeMap<&str, &str>| {
+                let value_in = |rows: &BTreeMap<&str, &str>| {
                     rows.get(key)
                         .map_or_else(|| absent(key), |value| (*value).to_owned())
                 };
-                format!("{key} {} -> {}", of(&before), of(&after))
+                format!("{key} {} -> {}", value_in(&before), value_in(&after))
             })
             .collect()
     }
 
-    /// In words, each way in which `next` confirms less than this; nobody asks for that by mistake.
+    /// Describes each way in which `next` weakens durability, so that the operator can confirm it.
     pub fn lowers(&self, next: &Settings) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut warnings = Vec::new();
         match (self.mode, next.mode) {
-            (Mode::Sync | Mode::Strict, Mode::Async) => found.push(
-                "mode async: commits are confirmed by nobody but the primary, and a failover may \
-                 lose the last of them"
+            (Mode::Sync | Mode::Strict, Mode::Async) => warnings.push(
+                "mode async: commits no longer wait for a standby, so a failover may lose \
+                 the latest ones"
                     .to_owned(),
             ),
-            (Mode::Strict, Mode::Sync) => found.push(
-                "mode sync: when no standby is left commits are confirmed by nobody, instead of \
-                 waiting"
+            (Mode::Strict, Mode::Sync) => warnings.push(
+                "mode sync: if no standby is available, commits proceed without one instead \
+                 of waiting"
                     .to_owned(),
             ),
             (Mode::Async, _) | (Mode::Sync, Mode::Sync | Mode::Strict) | (_, Mode::Strict) => {}
         }
         if next.mode != Mode::Async && next.wanted_k() < self.wanted_k() {
-            found.push(format!(
-                "k {}: {} confirmed a commit before",
+            warnings.push(format!(
+                "k {}: fewer standbys acknowledge each commit (previously {})",
                 next.wanted_k(),
                 self.wanted_k()
             ));
         }
         if next.mode == Mode::Strict && self.mode == Mode::Strict && next.k_min < self.k_min {
-            found.push(format!(
-                "k_min {}: writes waited below {} before",
+            warnings.push(format!(
+                "k_min {}: writes continue with fewer synchronous standbys (previously at \
+                 least {})",
                 next.k_min, self.k_min
             ));
         }
         if let (None, Some(remote)) = (&self.standby_cluster, &next.standby_cluster) {
-            found.push(format!(
-                "standby_cluster: the primary here ends, and writes stop; everybody follows {remote}, and what was committed \
-                 here and never reached that is given up"
+            warnings.push(format!(
+                "standby_cluster: the primary is demoted and writes stop; all members follow \
+                 {remote}, and local commits that never reached it are lost"
             ));
         }
         if let (Some(remote), None) = (&self.standby_cluster, &next.standby_cluster) {
-            found.push(format!(
-                "standby_cluster: one of these members becomes primary, and nothing more comes from {remote}; end the \
-                 cluster there first, or both take writes"
+            warnings.push(format!(
+                "standby_cluster: a member is promoted and replication from {remote} stops; \
+                 stop that cluster first, or both will accept writes (split-brain)"
             ));
         }
-        found
+        warnings
     }
 }
 
@@ -147,7 +149,7 @@ fn shown<T: ToString>(value: Option<T>) -> Option<String> {
     value.map(|value| value.to_string())
 }
 
-/// What it means that a key has no value.
+/// The text shown for a key that has no value.
 fn absent(key: &str) -> String {
     let text = if key.contains("parameters.") {
         "not set"

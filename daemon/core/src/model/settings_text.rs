@@ -1,5 +1,5 @@
-//! A change of the settings as text, from `clusterctl settings set` and from `PATCH /config` alike: all
-//! that will not do is told at once, each with what would.
+//! Parses the assignments of `clusterctl settings set` and `PATCH /config`, reporting all errors at
+//! once.
 
 use std::str::FromStr;
 
@@ -15,18 +15,18 @@ use super::settings_change::{OfMembers, ParameterChange, SettingsChange};
 use super::slots;
 use super::units;
 
-/// One key with its new value, as written.
+/// An unparsed key and value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// The key.
     pub key: String,
-    /// The value; empty takes it away, where that means something.
+    /// The value. An empty value removes the setting, where that is possible.
     pub value: String,
-    /// The member it is for; none = the cluster.
+    /// The member that it applies to, or `None` for the cluster.
     pub member: Option<String>,
 }
 
-/// Keys of the cluster, for people.
+/// The cluster-wide keys, for help and error messages.
 pub const CLUSTER_KEYS: &str = "mode, k, k_min, preset, zones.MEMBER, parameters.NAME, primary.parameters.NAME, \
      standby.parameters.NAME, maximum_lag_on_failover, seal_patience, probe_limit, keep_standby_sessions, \
      accept_other_collations, \
@@ -34,9 +34,9 @@ pub const CLUSTER_KEYS: &str = "mode, k, k_min, preset, zones.MEMBER, parameters
      backup_schedule, full_backup_schedule, differential_backup_schedule, \
      incrementals, verify_schedule, verify_level, verify_timeout, prune_schedule, keep_window, \
      keep_at_least, rto, rpo, backup_age, verification_age, scrub_schedule, scrub_rate, corruption_policy";
-/// Keys of one member, for people.
+/// The per-member keys, for help and error messages.
 pub const MEMBER_KEYS: &str = "parameters.NAME, nofailover, failover_priority, noloadbalance, clonefrom, nosync, sync_priority, apply_delay, replicatefrom, nostream, tags.NAME";
-/// The plain ones of a member, to tell somebody who forgot to name it.
+/// Per-member keys without a prefix, used to detect a missing `--member`.
 const TAGS: [&str; 9] = [
     "nofailover",
     "failover_priority",
@@ -50,22 +50,23 @@ const TAGS: [&str; 9] = [
 ];
 
 impl SettingsChange {
-    /// From text: what of it is good, and every key and value that will not do, as `key: what is
-    /// wrong (what would do)`. With a problem nothing of it may be carried out; the good part is for
-    /// finding what else is wrong.
+    /// Parses assignments into a change and one `key: message` entry per error.
+    ///
+    /// If there are errors, the change must not be applied. It holds the valid assignments only so
+    /// that the caller can find further problems.
     pub fn read(assignments: &[Assignment]) -> (SettingsChange, Vec<String>) {
         let mut reader = Reader::default();
-        for (place, one) in assignments.iter().enumerate() {
-            let is_twice = assignments[..place]
+        for (index, assignment) in assignments.iter().enumerate() {
+            let is_twice = assignments[..index]
                 .iter()
-                .any(|before| before.key == one.key && before.member == one.member);
+                .any(|before| before.key == assignment.key && before.member == assignment.member);
             if is_twice {
-                reader.problem(&one.key, "given twice (keep one)");
+                reader.problem(&assignment.key, "given twice (keep one)");
             }
-            reader.take(one);
+            reader.take(assignment);
         }
         if assignments.is_empty() {
-            reader.problem("settings", format!("nothing to change ({CLUSTER_KEYS})"));
+            reader.problem("settings", format!("nothing to change (valid keys: {CLUSTER_KEYS})"));
         }
         (reader.change, reader.problems)
     }
@@ -82,21 +83,21 @@ impl Reader {
         self.problems.push(format!("{key}: {text}"));
     }
 
-    fn take(&mut self, one: &Assignment) {
-        match &one.member {
-            Some(member) => self.of_member(member, &one.key, one.value.trim()),
-            None => self.of_cluster(&one.key, one.value.trim()),
+    fn take(&mut self, assignment: &Assignment) {
+        match &assignment.member {
+            Some(member) => self.of_member(member, &assignment.key, assignment.value.trim()),
+            None => self.of_cluster(&assignment.key, assignment.value.trim()),
         }
     }
 
     fn of_cluster(&mut self, key: &str, value: &str) {
         match key {
-            "mode" => self.change.mode = self.word(key, value),
-            "preset" => self.change.preset = self.word(key, value),
+            "mode" => self.change.mode = self.parse_value(key, value),
+            "preset" => self.change.preset = self.parse_value(key, value),
             "k" => self.change.k = self.number(key, value),
             "k_min" => self.change.k_min = self.number(key, value),
             "maximum_lag_on_failover" => {
-                // Patroni's has no unit: bytes.
+                // Patroni takes a plain number of bytes.
                 let read = match value.parse() {
                     Ok(bytes) => Ok(bytes),
                     Err(_) => units::bytes(value),
@@ -108,7 +109,7 @@ impl Reader {
             "member_slots_ttl" => self.change.member_slots_ttl_ms = self.milliseconds(key, value),
             "probe_limit" => self.change.probe_limit_ms = self.milliseconds(key, value),
             "keep_standby_sessions" => match self.switch(key, value) {
-                Some(None) => self.problem(key, "has no value (true or false)"),
+                Some(None) => self.problem(key, "requires a value (true or false)"),
                 keeps => self.change.keep_standby_sessions = keeps.flatten(),
             },
             "accept_other_collations" => {
@@ -116,14 +117,14 @@ impl Reader {
                 self.change.accept_other_collations = accepts.map(Option::unwrap_or_default);
             }
             "standby_cluster" if value.is_empty() => self.change.standby_cluster = Some(None),
-            "standby_cluster" => self.change.standby_cluster = self.word(key, value).map(Some),
-            // Nothing: never, as with every other key that can be taken away.
+            "standby_cluster" => self.change.standby_cluster = self.parse_value(key, value).map(Some),
+            // An empty value disables the schedule, as it removes any other optional setting.
             "backup_schedule" if value.is_empty() => {
                 self.change.backup_schedule = Some(Recurrence::Off);
             }
-            "backup_schedule" => self.change.backup_schedule = self.word(key, value),
+            "backup_schedule" => self.change.backup_schedule = self.parse_value(key, value),
             _ if TAGS.contains(&key) => {
-                self.problem(key, "is of one member (add --member NAME)");
+                self.problem(key, "is a per-member setting (add --member NAME)");
             }
             _ => match RecoverySetting::read(key, value) {
                 Some(read) => {
@@ -150,10 +151,10 @@ impl Reader {
         ];
         for (prefix, into) in parameters {
             if let Some(name) = key.strip_prefix(prefix) {
-                let wrong = parameter(name, value, into);
+                let problem = parameter(name, value, into);
                 return self
                     .problems
-                    .extend(wrong.map(|why| format!("{key}: {why}")));
+                    .extend(problem.map(|error| format!("{key}: {error}")));
             }
         }
         match key.strip_prefix("zones.").map(str::parse::<MemberName>) {
@@ -161,10 +162,10 @@ impl Reader {
                 let zone = (!value.is_empty()).then(|| value.to_owned());
                 self.change.zones.insert(member, zone);
             }
-            Some(Err(why)) => self.problem(key, why),
+            Some(Err(error)) => self.problem(key, error),
             None => self.problem(
                 key,
-                format!("no such key ({CLUSTER_KEYS}; with --member {MEMBER_KEYS})"),
+                format!("no such key (valid keys: {CLUSTER_KEYS}; with --member: {MEMBER_KEYS})"),
             ),
         }
     }
@@ -174,9 +175,9 @@ impl Reader {
             self.change.slots.insert(name.to_owned(), None);
             return;
         }
-        if let Some(why) = slots::name_problem(name) {
-            self.problem(key, why);
-        } else if let Some(slot) = self.word(key, value) {
+        if let Some(error) = slots::name_problem(name) {
+            self.problem(key, error);
+        } else if let Some(slot) = self.parse_value(key, value) {
             self.change.slots.insert(name.to_owned(), Some(slot));
         }
     }
@@ -184,26 +185,26 @@ impl Reader {
     fn of_member(&mut self, member: &str, key: &str, value: &str) {
         let name = match member.parse::<MemberName>() {
             Ok(name) => name,
-            Err(why) => return self.problem("--member", why),
+            Err(error) => return self.problem("--member", error),
         };
         if key == delayed::KEY && !value.is_empty() && self.milliseconds(key, value).is_none() {
             return;
         }
-        let of = match key {
+        let parameter_name = match key {
             delayed::KEY => Some(delayed::PARAMETER),
             _ => key.strip_prefix("parameters."),
         };
-        if let Some(of) = of {
+        if let Some(parameter_name) = parameter_name {
             let into = self.change.member_parameters.entry(name).or_default();
-            let wrong = parameter(of, value, into);
+            let problem = parameter(parameter_name, value, into);
             return self
                 .problems
-                .extend(wrong.map(|why| format!("{key}: {why}")));
+                .extend(problem.map(|error| format!("{key}: {error}")));
         }
         if key == archive_only::KEY {
             if let Some(switch) = self.switch(key, value) {
                 let into = self.change.member_tags.entry(name).or_default();
-                into.insert(key.to_owned(), switch.map(|it| it.to_string()));
+                into.insert(key.to_owned(), switch.map(|flag| flag.to_string()));
             }
             return;
         }
@@ -213,7 +214,7 @@ impl Reader {
         };
         if let Some(tag) = tag {
             if tag.is_empty() || TAGS.contains(&tag) && tag != cascade::KEY {
-                return self.problem(key, format!("is no tag of your own ({MEMBER_KEYS})"));
+                return self.problem(key, format!("the tag name is empty or reserved (valid keys: {MEMBER_KEYS})"));
             }
             let value = (!value.is_empty()).then(|| value.to_owned());
             let into = self.change.member_tags.entry(name).or_default();
@@ -232,7 +233,7 @@ impl Reader {
             return;
         }
         if !TAGS.contains(&key) {
-            return self.problem(key, format!("is not of one member ({MEMBER_KEYS})"));
+            return self.problem(key, format!("is not a per-member setting (valid keys: {MEMBER_KEYS})"));
         }
         let Some(switch) = self.switch(key, value) else {
             return;
@@ -246,12 +247,12 @@ impl Reader {
         into.insert(name, switch);
     }
 
-    fn word<T: FromStr<Err = String>>(&mut self, key: &str, value: &str) -> Option<T> {
+    fn parse_value<T: FromStr<Err = String>>(&mut self, key: &str, value: &str) -> Option<T> {
         self.unit(key, value.parse())
     }
 
     fn unit<T>(&mut self, key: &str, read: Result<T, String>) -> Option<T> {
-        read.map_err(|why| self.problem(key, why)).ok()
+        read.map_err(|error| self.problem(key, error)).ok()
     }
 
     fn milliseconds(&mut self, key: &str, value: &str) -> Option<u64> {
@@ -262,11 +263,11 @@ impl Reader {
     fn number(&mut self, key: &str, value: &str) -> Option<u32> {
         let read = value
             .parse()
-            .map_err(|_| format!("`{value}` is no number (a whole one, 0 or more)"));
+            .map_err(|_| format!("invalid number `{value}` (expected a non-negative integer)"));
         self.unit(key, read)
     }
 
-    /// None: it cannot be read. The inner none: empty.
+    /// Returns `None` for an invalid value and `Some(None)` for an empty one.
     fn priority(&mut self, key: &str, value: &str) -> Option<Option<u32>> {
         if value.is_empty() {
             return Some(None);
@@ -274,14 +275,15 @@ impl Reader {
         self.number(key, value).map(Some)
     }
 
-    /// None: it cannot be read. The inner none: empty.
+    /// Returns `None` for an invalid value and `Some(None)` for an empty one.
     fn switch(&mut self, key: &str, value: &str) -> Option<Option<bool>> {
         match value {
             "true" | "on" | "yes" => Some(Some(true)),
             "false" | "off" | "no" => Some(Some(false)),
             "" => Some(None),
             other => {
-                let text = format!("`{other}` is neither (true or false; empty: takes it away)");
+                let text = format!("invalid value `{other}` (expected true or false, or empty to remove the \
+                 setting)");
                 self.problem(key, text);
                 None
             }
@@ -289,15 +291,15 @@ impl Reader {
     }
 }
 
-/// Puts it; what is wrong with it, if something is.
+/// Adds a parameter to the change, or returns the error message if it is invalid.
 fn parameter(name: &str, value: &str, into: &mut ParameterChange) -> Option<String> {
     let value = (!value.is_empty()).then(|| value.to_owned());
-    let judged = value.as_deref().unwrap_or("on");
-    if let Some(why) = parameters::problem_from_afar(name, judged)
-        // Taking away is always possible, but for what is never there.
+    let checked_value = value.as_deref().unwrap_or("on");
+    if let Some(error) = parameters::problem_from_afar(name, checked_value)
+        // Removal is always allowed, except for managed parameters, which are never stored.
         && (value.is_some() || parameters::managed(name).is_some())
     {
-        return Some(why);
+        return Some(error);
     }
     into.insert(name.to_ascii_lowercase(), value);
     None
@@ -378,34 +380,34 @@ mod tests {
             set("hba.10", "allow everybody", None),
             set("member_slots_ttl", "soon", None),
         ]);
-        assert_eq!(change.k_min, Some(2), "the good part, to look further");
-        for (start, words) in [
+        assert_eq!(change.k_min, Some(2), "valid assignments are kept");
+        for (start, expected) in [
             ("mode: ", "sync, strict or async"),
-            ("k: `-1`", "a whole one"),
+            ("k: invalid number `-1`", "non-negative integer"),
             ("preset: ", "fast, lan or wan"),
             ("nosync: ", "--member NAME"),
             ("zones.B!: ", "member name"),
             ("colour: no such key", "k_min"),
-            ("probe_limit: `soon`", "10s"),
-            ("parameters.fsync: belongs to clusterd", "confirmed commit"),
+            ("probe_limit: invalid duration `soon`", "10s"),
+            ("parameters.fsync: is managed by clusterd", "acknowledged commits"),
             (
                 "standby.parameters.shared_preload_libraries: ",
                 "config file",
             ),
             ("k: given twice", "keep one"),
-            ("nosync: `perhaps`", "true or false"),
-            ("mode: is not of one member", "sync_priority"),
+            ("nosync: invalid value `perhaps`", "true or false"),
+            ("mode: is not a per-member setting", "sync_priority"),
             ("--member: ", "member name"),
             ("slots.cdc: ", "physical, or logical"),
             ("slots.CDC: ", "lower-case"),
             ("hba.10: ", "hostssl"),
-            ("member_slots_ttl: `soon`", "10s"),
+            ("member_slots_ttl: invalid duration `soon`", "10s"),
         ] {
             assert!(
                 problems
                     .iter()
-                    .any(|it| it.starts_with(start) && it.contains(words)),
-                "{start} … {words} in {problems:#?}"
+                    .any(|problem| problem.starts_with(start) && problem.contains(expected)),
+                "{start} … {expected} in {problems:#?}"
             );
         }
         assert_eq!(problems.len(), 17);

@@ -1,7 +1,7 @@
-//! Replication slots: the permanent ones of the settings, and slots as a server shows them.
+//! Replication slots: the permanent slots in the settings, and the slots observed on a server.
 //!
-//! The surprise: a logical slot is never made again behind its consumer's back. The consumer would go on
-//! from the new one and never learn that changes are missing [M5].
+//! A lost logical slot is never recreated automatically. Its consumer would resume from the new
+//! slot without noticing that changes are missing.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,27 +12,27 @@ use serde::{Deserialize, Serialize};
 use super::epoch::Epoch;
 use super::lsn::Lsn;
 
-/// The beginning of the names of members' slots; nobody else's slot begins so.
+/// The name prefix reserved for members' slots.
 pub const OF_MEMBERS: &str = "clusterd_";
 
-/// Output plugins that settings may name: one is a library, and what runs on a server is not said over the
-/// network, but these do nothing but decode. Sorted.
+/// The output plugins allowed in settings, sorted. A plugin is a library, and arbitrary libraries
+/// must not be configurable over the network; these only decode WAL.
 const PLUGINS: [&str; 4] = ["decoderbufs", "pgoutput", "test_decoding", "wal2json"];
 
-/// Most permanent slots. Judgement: each keeps WAL, and PostgreSQL has ten slots unless told otherwise.
+/// Maximum number of permanent slots. Each retains WAL, and PostgreSQL allows ten slots by default.
 pub const MOST_SLOTS: usize = 64;
 
-/// What a permanent slot is.
+/// The definition of a permanent slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
 pub enum PermanentSlot {
-    /// For whoever streams WAL as it is.
+    /// A physical replication slot.
     Physical,
-    /// For whoever gets changes of one database.
+    /// A logical replication slot.
     Logical {
-        /// Which.
+        /// The database to decode.
         database: String,
-        /// Who writes the changes down.
+        /// The output plugin.
         plugin: String,
     },
 }
@@ -59,14 +59,15 @@ impl FromStr for PermanentSlot {
             ["logical", database, plugin] => (database, plugin),
             _ => {
                 return Err(format!(
-                    "`{text}` is no slot (physical, or logical DATABASE PLUGIN)"
+                    "invalid slot definition `{text}` (expected physical, or logical \
+                     DATABASE PLUGIN)"
                 ));
             }
         };
         if !PLUGINS.contains(&plugin) {
             return Err(format!(
-                "`{plugin}` is a library that settings may not name ({}; one for another plugin is made by SQL, \
-                 with failover = true)",
+                "output plugin `{plugin}` is not allowed in settings (use one of {}, or \
+                 create the slot in SQL with failover = true)",
                 PLUGINS.join(", ")
             ));
         }
@@ -77,119 +78,124 @@ impl FromStr for PermanentSlot {
     }
 }
 
-/// What is wrong with this name of a permanent slot, with what would do.
+/// Validates the name of a permanent slot and returns the error message if it is invalid.
 pub fn name_problem(name: &str) -> Option<String> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     if name.is_empty() || name.len() > 63 || !name.chars().all(is_plain) {
         return Some(format!(
-            "`{name}` is not the name of a slot (lower-case letters, digits and _, at most 63)"
+            "invalid slot name `{name}` (expected 1 to 63 lower-case letters, digits or \
+             underscores)"
         ));
     }
     name.starts_with(OF_MEMBERS)
-        .then(|| format!("names that begin with {OF_MEMBERS} are of members' slots (another name)"))
+        .then(|| format!("the prefix {OF_MEMBERS} is reserved for members' slots (use another name)"))
 }
 
-/// What will not do in a list of permanent slots.
-pub(super) fn problems(slots: &BTreeMap<String, PermanentSlot>) -> Vec<String> {
+/// Validates the permanent slots and returns one message per problem.
+pub(in crate::model) fn problems(slots: &BTreeMap<String, PermanentSlot>) -> Vec<String> {
     let named = slots
         .keys()
         .filter_map(|name| Some(format!("slots.{name}: {}", name_problem(name)?)));
-    let mut found: Vec<String> = named.collect();
+    let mut messages: Vec<String> = named.collect();
     if slots.len() > MOST_SLOTS {
-        found.push(format!("slots: too many (at most {MOST_SLOTS})"));
+        messages.push(format!("slots: too many (at most {MOST_SLOTS})"));
     }
-    found
+    messages
 }
 
-/// A slot as a server shows it. Temporary ones of sessions are not looked at.
+/// A slot observed on a server. Sessions' temporary slots are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FoundSlot {
-    /// Its name.
+    /// The slot name.
     pub name: String,
-    /// The database and the plugin of a logical one.
+    /// The database and output plugin of a logical slot.
     pub logical: Option<(String, String)>,
-    /// Somebody uses it.
+    /// Whether the slot is in use.
     pub is_active: bool,
-    /// From where it keeps WAL; none: it keeps none.
+    /// `restart_lsn`, or `None` if the slot retains no WAL.
     pub restart: Option<Lsn>,
-    /// How much that is. Unit: bytes.
+    /// The amount of retained WAL, in bytes.
     pub kept_bytes: u64,
-    /// What it needs is gone: it can never be used again.
+    /// Whether the slot is invalidated and can never be used again.
     pub is_lost: bool,
-    /// PostgreSQL takes it along to standbys (from 17 on).
+    /// Whether PostgreSQL synchronizes the slot to standbys (17 and later).
     pub has_failover: bool,
-    /// It is such a copy on a standby, or was one before a promotion.
+    /// Whether the slot is a synchronized copy on a standby, or was one before a promotion.
     pub is_copy: bool,
-    /// It is a copy that does not count yet: what it needs is not here yet.
+    /// Whether the slot is a copy that is not usable yet, because data that it needs is not yet
+    /// here.
     pub is_unfinished: bool,
-    /// How far its consumer is, of a logical one.
+    /// `confirmed_flush_lsn` of a logical slot.
     pub confirmed: Option<Lsn>,
-    /// The oldest transaction whose catalog rows it needs.
+    /// The oldest transaction whose catalog rows the slot needs.
     pub catalog_xmin: Option<u32>,
-    /// Which transactions ran where it begins to decode is known here.
+    /// Whether this server has the snapshot of running transactions at the slot's decoding start.
     pub has_snapshot: bool,
-    /// Before PostgreSQL 17, on a primary: itself, as it lies on disk, in base64.
+    /// The slot's state file in base64. Only set on a primary before PostgreSQL 17.
     pub state: Option<String>,
 }
 
 impl FoundSlot {
-    /// It is what the settings want, whatever its condition.
+    /// Whether the slot's type, database and plugin match the definition, regardless of its health.
     pub fn is_same(&self, wanted: &PermanentSlot) -> bool {
         match (wanted, &self.logical) {
             (PermanentSlot::Physical, None) => true,
-            (PermanentSlot::Logical { database, plugin }, Some((its, by))) => {
-                database == its && plugin == by
+            (PermanentSlot::Logical { database, plugin }, Some((slot_database, slot_plugin))) => {
+                database == slot_database && plugin == slot_plugin
             }
             (PermanentSlot::Physical, Some(_)) | (PermanentSlot::Logical { .. }, None) => false,
         }
     }
 }
 
-/// A slot as a member tells of it.
+/// A slot as reported by a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotReport {
-    /// Its name.
+    /// The slot name.
     pub name: String,
-    /// The settings want it.
+    /// Whether the slot is defined in the settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_permanent: bool,
-    /// Somebody uses it.
+    /// Whether the slot is in use.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_active: bool,
-    /// From where it keeps WAL; none: it keeps none, or is not there.
+    /// `restart_lsn`, or `None` if the slot retains no WAL or does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<Lsn>,
-    /// How much that is. Unit: bytes.
+    /// The amount of retained WAL, in bytes.
     #[serde(default)]
     pub kept_bytes: u64,
-    /// Why its user could not go on with it here; on a standby: after a promotion.
+    /// Why the consumer could not resume from this slot (on a standby: after a promotion).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// How far its consumer is, of a logical one.
+    /// `confirmed_flush_lsn` of a logical slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed: Option<Lsn>,
-    /// The oldest transaction whose catalog rows it needs.
+    /// The oldest transaction whose catalog rows the slot needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog_xmin: Option<u32>,
-    /// What a standby begins with that has to have it: see `FoundSlot::state`.
+    /// The state file from which a standby creates its copy. See `ObservedSlot::state`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
 }
 
-/// What a member knows of permanent slots beyond what the server shows, over restarts of its daemon.
+/// A member's own records about permanent slots, which survive daemon restarts.
 pub type KnownSlots = BTreeMap<String, KnownSlot>;
 
-/// One of them.
+/// A member's record about one permanent slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownSlot {
-    /// The settings that want it: only newer ones take it away.
+    /// The settings revision that defines the slot. Only a newer revision may drop it.
     pub revision: u64,
-    /// It has been on a primary: when it is not there any more, a new one would hide what is missing.
+    /// Whether the slot has existed on a primary. If it is then lost, recreating it would hide the
+    /// gap.
     pub was_made: bool,
-    /// Of a copy that clusterd made: from which transaction on the primary of this epoch keeps catalog rows for it.
+    /// For a copy made by clusterd: the epoch, and the transaction from which that epoch's primary
+    /// retains catalog rows for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_from: Option<(Epoch, u32)>,
-    /// For how many looks its consumer has been further here than on the primary.
+    /// Number of polls for which the consumer's position has been further ahead here than on the
+    /// primary.
     #[serde(skip)]
     pub is_ahead_for: u32,
 }
@@ -204,16 +210,16 @@ mod tests {
             let slot: PermanentSlot = text.parse().expect(text);
             assert_eq!(slot.to_string(), text);
         }
-        let short: PermanentSlot = "logical app".parse().expect("the plugin may be left out");
+        let short: PermanentSlot = "logical app".parse().expect("the plugin is optional");
         assert_eq!(short.to_string(), "logical app pgoutput");
-        for (text, words) in [
+        for (text, expected) in [
             ("", "physical, or logical"),
             ("logical", "physical, or logical"),
-            ("logical app /lib/x.so", "may not name"),
+            ("logical app /lib/x.so", "not allowed"),
             ("temporary", "physical, or logical"),
         ] {
-            let said = text.parse::<PermanentSlot>().expect_err(text);
-            assert!(said.contains(words), "{said}");
+            let error = text.parse::<PermanentSlot>().expect_err(text);
+            assert!(error.contains(expected), "{error}");
         }
         assert!(PLUGINS.is_sorted());
     }

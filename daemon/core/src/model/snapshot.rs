@@ -1,5 +1,7 @@
-//! Snapshots: one base backup and everything else that one consistent cluster is made of, kept as one
-//! file by the member that made it. The catalogue is replicated, so every member tells how each stands.
+//! Cluster snapshots: a base backup and the cluster's metadata in one file, kept by the member that
+//! took it.
+//!
+//! The snapshot catalog is replicated, so any member can report a snapshot's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,19 +16,19 @@ use super::member::{Addresses, MemberKind};
 use super::settings::Settings;
 use super::timeline::TimelineId;
 
-/// How many snapshots are remembered.
+/// Number of snapshots kept in the catalog.
 pub const SNAPSHOTS_REMEMBERED: usize = 20;
-/// How many files of snapshots one member keeps, the newest. Judgement: each is as large as the compressed
-/// database, on the daemon's own disk.
+/// Number of most recent snapshot files that a member keeps. Each is as large as the compressed
+/// database and is stored on the daemon's disk.
 pub const FILES_KEPT: usize = 2;
 
-/// A snapshot's name: a random UUID, lower-case with hyphens.
+/// A snapshot id: a random UUID, in lower case with hyphens.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SnapshotId(String);
 
 impl SnapshotId {
-    /// A UUID of version 4 with these random bits.
+    /// Builds a version 4 UUID from random bits.
     pub fn from_random(bits: u128) -> SnapshotId {
         let bits = bits & !(0xf << 76) & !(0x3 << 62) | 0x4 << 76 | 0x2 << 62;
         let hex = format!("{bits:032x}");
@@ -40,7 +42,7 @@ impl SnapshotId {
         SnapshotId(parts.join("-"))
     }
 
-    /// As text.
+    /// The id as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -57,7 +59,7 @@ impl FromStr for SnapshotId {
         }
         Err(BadName {
             text: text.to_owned(),
-            what: "uuid of a snapshot",
+            what: "snapshot UUID",
             expected: "32 lower-case hexadecimal digits as 8-4-4-4-12",
         })
     }
@@ -83,29 +85,29 @@ impl fmt::Display for SnapshotId {
     }
 }
 
-/// What one member adds to a snapshot: how it was at that moment.
+/// One member's state at the time of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberPart {
-    /// Its Raft id.
+    /// The member's Raft node id.
     pub node: NodeId,
     /// Database or witness.
     pub kind: MemberKind,
-    /// The life of its data directory, if it has one.
+    /// The incarnation of its data directory, if it has one.
     pub incarnation: Option<Incarnation>,
-    /// The word for what its PostgreSQL was.
+    /// The name of its PostgreSQL state.
     pub postgres: String,
     /// The timeline of its WAL.
     pub timeline: Option<TimelineId>,
-    /// Where its WAL ended.
+    /// The end of its WAL.
     pub lsn: Option<Lsn>,
-    /// Version of its clusterd.
+    /// Its clusterd version.
     pub version: String,
     /// PostgreSQL's version number, such as 150020.
     pub server_version: Option<u32>,
-    /// Where it listened.
+    /// Its addresses.
     pub addresses: Addresses,
-    /// Where it archived to, if it did; without credentials.
+    /// The repository that it archived to, if any, without credentials.
     pub repository: Option<String>,
 }
 
@@ -113,55 +115,55 @@ pub struct MemberPart {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SnapshotFile {
-    /// Its size.
+    /// The file size.
     pub bytes: u64,
-    /// SHA-256 of the whole, lower-case hexadecimal.
+    /// The file's SHA-256, in lower-case hexadecimal.
     pub sha256: String,
-    /// The timeline of its WAL.
+    /// The timeline of the backup's WAL.
     pub timeline: TimelineId,
-    /// Where replay begins.
+    /// The LSN at which replay starts.
     pub start: Lsn,
-    /// Where it is consistent.
+    /// The LSN at which the backup is consistent.
     pub end: Lsn,
-    /// PostgreSQL's major.
+    /// The PostgreSQL major version.
     pub major: u32,
 }
 
-/// Where a snapshot stands.
+/// The progress of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Stage {
-    /// It is being taken.
+    /// The snapshot is being taken.
     Processing,
-    /// Its file is there.
+    /// The snapshot's file is complete.
     Completed(SnapshotFile),
-    /// It was given up.
+    /// The snapshot was aborted.
     Failed {
-        /// Why, as a sentence.
+        /// The error message.
         why: String,
     },
-    /// It was complete, and its file is there no more.
+    /// The snapshot was complete, but its file no longer exists.
     Gone {
-        /// Why, as a sentence.
+        /// Why the file is gone.
         why: String,
     },
 }
 
-/// How one member stands towards a snapshot; the words of the contract.
+/// The status of a snapshot or of one member's part. The names are part of the public API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartStatus {
-    /// Under way.
+    /// The snapshot is in progress.
     Processing,
-    /// This member's part is in it, and every member can tell where the file is.
+    /// The member's part is included, and every member knows where the file is.
     Completed,
-    /// Not in it, or no longer.
+    /// The member's part is not included, or the file no longer exists.
     Missing,
-    /// Given up.
+    /// The snapshot was aborted.
     Failed,
 }
 
 impl PartStatus {
-    /// The word.
+    /// The name used in the API.
     pub fn word(self) -> &'static str {
         match self {
             PartStatus::Processing => "processing",
@@ -172,36 +174,37 @@ impl PartStatus {
     }
 }
 
-/// One snapshot in the catalogue.
+/// One snapshot in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Snapshot {
-    /// Who asked, and why.
+    /// The actor and the reason.
     pub by: String,
-    /// When, Unix milliseconds of the proposer's clock. Display only.
+    /// The start time, in Unix milliseconds on the proposer's clock. Display only.
     pub at_unix_ms: u64,
-    /// Log index of its beginning; orders snapshots.
+    /// The log index at which the snapshot began. It orders snapshots.
     pub index: u64,
-    /// Whose PostgreSQL is copied, and who keeps the file.
+    /// The member that is backed up and keeps the file.
     pub taker: MemberName,
-    /// The newest epoch when it began; void when another begins before it is complete.
+    /// The latest epoch at the start. The snapshot is invalid if a new epoch begins before it
+    /// completes.
     pub epoch: Epoch,
-    /// Public keys it is encrypted for; empty: it is not encrypted.
+    /// The public keys that the file is encrypted for. Empty if it is not encrypted.
     pub recipients: Vec<String>,
-    /// The members when it began.
+    /// The cluster's members at the start.
     pub asked: BTreeSet<MemberName>,
-    /// What they added.
+    /// The parts that the members contributed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parts: BTreeMap<MemberName, MemberPart>,
-    /// Where it stands.
+    /// The snapshot's progress.
     pub stage: Stage,
 }
 
-/// Why a member is missing in a snapshot.
-pub const NOT_HEARD: &str = "it was not heard while the snapshot was taken";
+/// The reason given when a member's part is missing from a snapshot.
+pub const NOT_HEARD: &str = "the member was unreachable while the snapshot was taken";
 
 impl Snapshot {
-    /// Under way.
+    /// Whether the snapshot is in progress.
     pub fn is_open(&self) -> bool {
         self.stage == Stage::Processing
     }
@@ -214,7 +217,7 @@ impl Snapshot {
         }
     }
 
-    /// The whole snapshot's status, and why.
+    /// The status of the whole snapshot, with the reason.
     pub fn status(&self) -> (PartStatus, Option<&str>) {
         match &self.stage {
             Stage::Processing => (PartStatus::Processing, None),
@@ -224,10 +227,10 @@ impl Snapshot {
         }
     }
 
-    /// One member's status, and why.
+    /// The status of one member's part, with the reason.
     pub fn status_of(&self, member: &MemberName) -> (PartStatus, Option<&str>) {
         if !self.asked.contains(member) {
-            return (PartStatus::Missing, Some("it was no member then"));
+            return (PartStatus::Missing, Some("the member joined after the snapshot began"));
         }
         match &self.stage {
             Stage::Completed(_) if !self.parts.contains_key(member) => {
@@ -240,39 +243,39 @@ impl Snapshot {
     }
 }
 
-/// The snapshot that a cluster was restored from. Nothing of the old cluster's leases, epochs or members
-/// is taken over [hazards K9].
+/// The snapshot that a cluster was restored from. The new cluster inherits none of the source
+/// cluster's leases, epochs or members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Origin {
-    /// Which.
+    /// The snapshot id.
     pub snapshot: SnapshotId,
-    /// The cluster it was taken of.
+    /// The source cluster.
     pub cluster: ClusterId,
     /// That cluster's generation.
     pub generation: Generation,
-    /// Its epoch then.
+    /// That cluster's epoch at the time of the snapshot.
     pub epoch: Epoch,
-    /// Where the snapshot is consistent.
+    /// The timeline on which the snapshot is consistent.
     pub timeline: TimelineId,
-    /// The position on that timeline.
+    /// The LSN at which the snapshot is consistent.
     pub end: Lsn,
-    /// The archives of that cluster: never written to by this one [hazards K3].
+    /// The source cluster's repositories, which this cluster must never write to.
     pub repositories: BTreeSet<String>,
 }
 
-/// The file in a restored data directory that tells where it came from, until the cluster knows.
+/// The file that records a restored data directory's origin until it is in the cluster state.
 pub const RESTORED_NOTE: &str = "clusterd-restored.json";
 
-/// What that file holds.
+/// The contents of [`RESTORED_NOTE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoredNote {
-    /// Version of this document: 1.
+    /// The file format version: 1.
     pub format: u32,
-    /// Where the data came from.
+    /// The origin of the data.
     pub origin: Origin,
-    /// The settings of then.
+    /// The cluster settings at the time of the snapshot.
     pub settings: Settings,
 }
 

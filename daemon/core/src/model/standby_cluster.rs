@@ -1,7 +1,8 @@
-//! A standby cluster: nobody here is primary, and all data comes from the primary of another cluster.
+//! Standby clusters, which have no primary and replicate from another cluster's primary.
 //!
-//! One member, the standby leader, streams from there; the others stream from it. It needs no lease: it accepts no
-//! writes, and two of them for a moment cost a second stream and nothing else.
+//! One member, the standby leader, streams from the remote primary, and the others stream from it.
+//! It needs no lease because it accepts no writes: two standby leaders at once only cost a second
+//! stream.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,26 +12,25 @@ use serde::{Deserialize, Serialize};
 use super::MemberName;
 use super::state::{ClusterState, Reign};
 
-/// What stands where a member's name does when a server follows the other cluster's primary. No member of a standby
-/// cluster is called so.
+/// The placeholder member name for the remote primary. No member of a standby cluster may use it.
 pub const REMOTE: &str = "remote-primary";
 
-/// Where the other cluster's primary is, as `HOST[,HOST…]:PORT [slot=NAME]`.
+/// The address of the remote primary, written as `HOST[,HOST…]:PORT [slot=NAME]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RemotePrimary {
-    /// Names or addresses of its members; the one that takes writes is found among them.
+    /// The remote cluster's hosts. The one that accepts writes is used.
     pub hosts: Vec<String>,
-    /// Of PostgreSQL, the same on all of them.
+    /// The PostgreSQL port, which is the same on all hosts.
     pub port: u16,
-    /// The physical slot there that keeps WAL for this cluster; none: it keeps what it keeps.
+    /// The remote physical slot that retains WAL for this cluster, if any.
     pub slot: Option<String>,
 }
 
 impl RemotePrimary {
-    /// [`REMOTE`] as a name.
+    /// [`REMOTE`] as a member name.
     pub fn name() -> MemberName {
-        REMOTE.parse().expect("a constant that is a member name")
+        REMOTE.parse().expect("REMOTE is a valid member name")
     }
 }
 
@@ -62,53 +62,54 @@ impl FromStr for RemotePrimary {
     type Err = String;
 
     fn from_str(text: &str) -> Result<RemotePrimary, String> {
-        let wrong = |why: &str| {
+        let invalid = |reason: &str| {
             Err(format!(
-                "`{text}`: {why} (HOST[,HOST…]:PORT, and slot=NAME where the other cluster has one for this)"
+                "invalid remote primary `{text}`: {reason} (expected HOST[,HOST…]:PORT, \
+                 optionally followed by slot=NAME)"
             ))
         };
         let mut words = text.split_whitespace();
-        let place = words.next().and_then(|place| place.rsplit_once(':'));
-        let Some((hosts, port)) = place else {
-            return wrong("no port");
+        let address = words.next().and_then(|address| address.rsplit_once(':'));
+        let Some((hosts, port)) = address else {
+            return invalid("missing port");
         };
         let Some(port) = port.parse().ok().filter(|port| *port > 0) else {
-            return wrong("the port is no number from 1 to 65535");
+            return invalid("the port must be a number from 1 to 65535");
         };
         let hosts: Vec<String> = hosts
             .split(',')
             .map(|host| host.trim_matches(['[', ']']).to_owned())
             .collect();
-        // What else there may be in a name would be read as something else in a connection string.
+        // Any other character could have a special meaning in a connection string.
         let is_host = |host: &String| {
-            let mut letters = host.chars();
-            !host.is_empty() && letters.all(|it| it.is_ascii_alphanumeric() || ".-_:".contains(it))
+            let mut chars = host.chars();
+            !host.is_empty() && chars.all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c))
         };
         if !hosts.iter().all(is_host) {
-            return wrong("one of the hosts is neither a name nor an address");
+            return invalid("invalid host name or address");
         }
         let slot = words.next().map(|word| word.strip_prefix("slot="));
         let slot = match slot {
             None => None,
             Some(Some(name)) if super::slots::name_problem(name).is_none() => Some(name.to_owned()),
-            Some(Some(_)) => return wrong("that is no name of a slot"),
-            Some(None) => return wrong("behind the port only a slot is understood"),
+            Some(Some(_)) => return invalid("invalid slot name"),
+            Some(None) => return invalid("only slot=NAME may follow the port"),
         };
         match words.next() {
             None => Ok(RemotePrimary { hosts, port, slot }),
-            Some(_) => wrong("too many words"),
+            Some(_) => invalid("unexpected text after the slot name"),
         }
     }
 }
 
 impl ClusterState {
-    /// Whom the others stream from in a standby cluster; none elsewhere, and until somebody was named.
+    /// The standby leader. `None` if this is not a standby cluster or none has been chosen yet.
     pub fn leader_of_standbys(&self) -> Option<&MemberName> {
         self.settings.standby_cluster.as_ref()?;
         self.standby_leader.as_ref()
     }
 
-    /// The newest reign, as long as all data is of this cluster's own primaries: none once it has followed another one.
+    /// The latest epoch's state, or `None` if the cluster has since followed a remote primary.
     pub fn own_reign(&self) -> Option<&Reign> {
         self.reign
             .as_ref()
@@ -149,8 +150,8 @@ mod tests {
             "db1:5432 slot=Site-B",
             "db1:5432 slot=a b",
         ] {
-            let why = text.parse::<RemotePrimary>().expect_err(text);
-            assert!(why.contains("HOST[,HOST…]:PORT"), "{why}");
+            let error = text.parse::<RemotePrimary>().expect_err(text);
+            assert!(error.contains("HOST[,HOST…]:PORT"), "{error}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `ClusterState`: the whole replicated truth. Changed by [`crate::change::apply`] only.
+//! The replicated cluster state. Only [`crate::change::apply`] changes it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,196 +27,203 @@ use super::settings::Settings;
 use super::snapshot::{Origin, Snapshot, SnapshotId};
 use super::timeline::TimelineId;
 
-/// How many finished requests are remembered.
+/// Number of finished requests that are retained.
 pub const REQUESTS_KEPT: usize = 50;
-/// How many revisions of the settings are remembered, the one in force included.
+/// Number of settings revisions that are retained, including the current one.
 pub const REVISIONS_KEPT: usize = 20;
-/// How many history entries are remembered.
+/// Number of history entries that are retained.
 pub const HISTORY_KEPT: usize = 500;
 
-/// Who this cluster is.
+/// The identity of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
-    /// Random, made when the group formed.
+    /// A random id, generated when the Raft group formed.
     pub id: ClusterId,
-    /// As configured.
+    /// The configured cluster name.
     pub name: ClusterName,
-    /// The cluster's life.
+    /// The current generation.
     pub generation: Generation,
 }
 
-/// Where one reign stands.
+/// The phase of an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Renewals are confirmed.
+    /// The leader confirms lease renewals.
     Granted,
-    /// No renewal is confirmed any more; the lease may still run.
+    /// The leader refuses renewals. The lease may not have expired yet.
     Revoked,
-    /// The holder's guard confirmed an empty process set.
+    /// The holder's guard has verified that no PostgreSQL process is left.
     Released,
 }
 
-/// One primary's reign: the newest one.
+/// The state of the latest epoch: its primary, timeline and phase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Reign {
-    /// Its number.
+    /// The epoch number.
     pub epoch: Epoch,
     /// The member that may be primary.
     pub holder: MemberName,
-    /// The life of the holder's data directory that was granted.
+    /// The incarnation of the holder's data directory that the grant applies to.
     pub incarnation: Incarnation,
-    /// The timeline given to it.
+    /// The timeline allocated to the epoch.
     pub timeline: TimelineId,
-    /// The end of its WAL when it was granted.
+    /// The holder's end of WAL at the time of the grant.
     pub start: Lsn,
-    /// Where it stands.
+    /// The epoch's phase.
     pub phase: Phase,
-    /// Where the timeline began, once promoted.
+    /// The LSN at which the timeline forked, once the holder is promoted.
     pub fork: Option<Lsn>,
-    /// Open to clients.
+    /// Whether the primary may accept clients.
     pub is_activated: bool,
-    /// Why it was granted, as a code.
+    /// The reason code of the grant.
     pub reason: String,
-    /// Why it was revoked, as a code.
+    /// The reason code of the revocation or release.
     pub ended_because: Option<String>,
 }
 
-/// A lagging candidate fetches the rest from the best sealed member; then it seals again.
+/// Directs a lagging failover candidate to fetch missing WAL from the most advanced sealed member
+/// and then seal again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FastForward {
     /// The epoch that is to be granted.
     pub target: Epoch,
-    /// Who fetches.
+    /// The candidate.
     pub member: MemberName,
-    /// The life of its data directory.
+    /// The incarnation of the candidate's data directory.
     pub incarnation: Incarnation,
-    /// From whom; sealed for the same epoch, and running.
+    /// The source member, which is running and sealed for the same epoch.
     pub from: MemberName,
-    /// The last timeline in that one's WAL.
+    /// The last timeline in the source's WAL.
     pub timeline: TimelineId,
-    /// Where that one's WAL ends.
+    /// The end of the source's WAL.
     pub until: Lsn,
 }
 
-/// The cluster takes no automatic action.
+/// A pause, during which the cluster takes no automatic action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pause {
-    /// Who asked.
+    /// The actor that paused the cluster.
     pub by: String,
-    /// When, Unix milliseconds, for display.
+    /// When the pause began, in Unix milliseconds. Display only.
     pub at_unix_ms: u64,
 }
 
-/// The settings as they were after one change.
+/// One revision of the settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SettingsRevision {
-    /// Log index of the change; 0 for what the cluster was formed with.
+    /// The log index of the change, or 0 for the initial settings.
     pub revision: u64,
-    /// When, Unix milliseconds of the proposer's clock. Display only.
+    /// The time of the change, in Unix milliseconds on the proposer's clock. Display only.
     pub at_unix_ms: u64,
-    /// Who, and why.
+    /// The actor and the reason.
     pub by: String,
-    /// What differs from the one before, as `key old -> new`.
+    /// The differences from the previous revision, as `key old -> new`.
     pub changes: Vec<String>,
-    /// The whole document.
+    /// The complete settings after the change.
     pub settings: Settings,
 }
 
-/// One line of history, for people and `/history`.
+/// One history entry, for display and for `/history`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryEntry {
     /// Log index.
     pub index: u64,
-    /// When, Unix milliseconds of the proposer's clock. Display only.
+    /// The time of the event, in Unix milliseconds on the proposer's clock. Display only.
     pub at_unix_ms: u64,
-    /// The epoch it is about.
+    /// The epoch that the event belongs to.
     pub epoch: Epoch,
-    /// What happened: `granted`, `promoted`, `activated`, `revoked`, `released`, `request`, `paused` …
+    /// The event kind: `granted`, `promoted`, `activated`, `revoked`, `released`, `request`,
+    /// `paused` …
     pub what: String,
-    /// The member it is about.
+    /// The affected member.
     pub member: Option<MemberName>,
-    /// Timeline, when it has one.
+    /// The epoch's timeline, if any.
     pub timeline: Option<TimelineId>,
-    /// Position, when it has one.
+    /// The LSN at which that timeline starts, if any.
     pub lsn: Option<Lsn>,
     /// The reason's code and text.
     pub reason: String,
 }
 
-/// Everything that must survive.
+/// All persistent cluster state, replicated through Raft.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterState {
-    /// None before `Form`.
+    /// The cluster's identity. `None` until `Form` is applied.
     pub identity: Option<Identity>,
-    /// By name.
+    /// The members, by name.
     pub members: BTreeMap<MemberName, Member>,
-    /// Changed at run time.
+    /// The current settings.
     pub settings: Settings,
-    /// The newest revisions of the settings, newest last; empty until they are changed at run time.
+    /// The latest settings revisions, oldest first. Empty until the settings are changed at run
+    /// time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings_log: Vec<SettingsRevision>,
-    /// PostgreSQL's own identity of the data, once there is data.
+    /// PostgreSQL's system identifier, once the cluster is bootstrapped.
     pub system_identifier: Option<u64>,
-    /// Who makes (or brings) the first data directory.
+    /// The member that creates or supplies the initial data directory.
     pub initializer: Option<MemberName>,
-    /// The newest reign.
+    /// The state of the latest epoch.
     pub reign: Option<Reign>,
-    /// Every timeline.
+    /// The timeline ledger.
     pub ledger: Ledger,
-    /// Every rule under which an acknowledgement may exist that is not carried forward yet.
+    /// The live sync quorums: those under which commits may have been acknowledged that no later
+    /// quorum is known to have flushed.
     pub live_rules: Vec<Rule>,
-    /// The newest rule number given.
+    /// The latest allocated sync quorum id.
     pub last_rule: RuleId,
-    /// A sealed member that fetches what a better one has, before it is granted.
+    /// The failover candidate that is fetching WAL from a more advanced member before its grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fast_forward: Option<FastForward>,
-    /// D before the latest change of D, until W of it has passed everywhere.
+    /// The lease length before the latest change, kept until every lease of that length has
+    /// expired.
     pub previous_lease: Option<Duration>,
     /// Operator requests, by id.
     pub requests: BTreeMap<RequestId, Request>,
-    /// What is to be done at a time, soonest first; one of each [`Slot`] at most.
+    /// Scheduled actions, soonest first. Each [`ScheduleSlot`] has at most one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<Schedule>,
-    /// Members that nothing is entrusted to for a while.
+    /// The members in maintenance mode.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub maintenance: BTreeMap<MemberName, Maintenance>,
     /// Set while paused.
     pub pause: Option<Pause>,
-    /// Newest last.
+    /// Recent events, oldest first.
     pub history: Vec<HistoryEntry>,
     /// Snapshots, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub snapshots: BTreeMap<SnapshotId, Snapshot>,
-    /// Backups that were taken by schedule, the newest last.
+    /// Scheduled backup, verification and prune runs, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backup_runs: Vec<BackupRun>,
-    /// Which backups there are, the newest last.
+    /// The backup catalog, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub catalogue: Vec<CataloguedBackup>,
-    /// What the history last said of commits that did not wait.
+    /// The synchronous replication bypasses last recorded in the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bypass: Option<Bypass>,
-    /// Whom the history last said a promotion waits for; none: it does not wait.
+    /// The members that a failover is waiting for, as last recorded in the history. `None` if no
+    /// failover is blocked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_told: Option<MissingTold>,
     /// The snapshot this cluster was restored from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
-    /// The newest restore of the whole cluster in place.
+    /// The latest in-place restore of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
-    /// In a standby cluster: who streams from the other one. Kept until somebody is granted.
+    /// In a standby cluster, the member that streams from the remote primary. Kept until the next
+    /// grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_leader: Option<MemberName>,
-    /// Which WAL is of this generation; none: all that the ledger knows.
+    /// Which WAL belongs to the current generation. `None` means all WAL in the ledger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trunk: Option<Trunk>,
     /// Scrub requests and confirmed corruption.
@@ -225,32 +232,32 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// The newest epoch; 0 before the first reign.
+    /// The latest epoch, or 0 before the first grant.
     pub fn epoch(&self) -> Epoch {
         self.reign.as_ref().map_or(Epoch::NONE, |reign| reign.epoch)
     }
 
-    /// The reign whose renewals are confirmed now.
+    /// The latest epoch's state, if its lease can still be renewed.
     pub fn granted(&self) -> Option<&Reign> {
         self.reign
             .as_ref()
             .filter(|reign| reign.phase == Phase::Granted)
     }
 
-    /// There is the first data, and nobody has ever been granted an epoch.
+    /// Whether the initial data directory exists but no epoch has ever been granted.
     pub fn begins(&self) -> bool {
         self.system_identifier.is_some() && self.reign.is_none() && self.ledger.entries.is_empty()
     }
 
-    /// The reign standbys may follow: granted and promoted.
+    /// The epoch whose primary standbys may follow: it is granted and promoted.
     pub fn followable(&self) -> Option<&Reign> {
         self.granted().filter(|reign| reign.fork.is_some())
     }
 
-    /// Who must confirm a commit: the newest rule that is activated. None while nobody is let in.
+    /// The latest activated sync quorum. `None` while no primary accepts clients.
     pub fn activated_rule(&self) -> Option<&Rule> {
         let reign = self.granted().filter(|reign| reign.is_activated)?;
-        // Activation forgets every older rule; proposals stand behind it.
+        // Activation removes all older quorums, and proposals come after it in the list.
         let mut live = self.live_rules.iter();
         live.find(|rule| rule.epoch == reign.epoch)
     }
@@ -260,25 +267,25 @@ impl ClusterState {
         self.members.iter().find(|(_, member)| member.node == node)
     }
 
-    /// Whether a primary was granted after this log index, as far as the history goes back.
+    /// Whether the retained history contains a grant after this log index.
     pub fn granted_since(&self, index: u64) -> bool {
         let mut newest = self.history.iter().rev();
         newest.any(|entry| entry.what == "granted" && entry.index > index)
     }
 
-    /// Members with a PostgreSQL.
+    /// The members that run PostgreSQL.
     pub fn databases(&self) -> impl Iterator<Item = (&MemberName, &Member)> {
         self.members
             .iter()
             .filter(|(_, member)| member.kind == MemberKind::Database)
     }
 
-    /// Number of the settings in force; 0 until they are changed at run time.
+    /// The current settings revision, or 0 until the settings are changed at run time.
     pub fn settings_revision(&self) -> u64 {
         self.settings_log.last().map_or(0, |newest| newest.revision)
     }
 
-    /// What each member is.
+    /// The kind of each member.
     pub fn kinds(&self) -> BTreeMap<MemberName, MemberKind> {
         let members = self.members.iter();
         members
@@ -286,11 +293,11 @@ impl ClusterState {
             .collect()
     }
 
-    /// A member's tags as they count: announced by its config file, or set at run time over that, and
-    /// in maintenance what is not entrusted to it then.
+    /// A member's effective tags: the announced tags with run-time settings, replication
+    /// restrictions and maintenance mode applied.
     pub fn tags_in_force(&self, name: &MemberName, announced: &Tags) -> Tags {
         let tags = match self.settings.members.get(name) {
-            Some(own) => own.over(announced),
+            Some(overrides) => overrides.over(announced),
             None => announced.clone(),
         };
         let tags = match delayed::of(&self.settings, name) {
@@ -303,46 +310,48 @@ impl ClusterState {
         }
     }
 
-    /// Why its tags keep this member from promotion, if they do.
+    /// Why the member's tags prevent its promotion, if they do.
     pub fn never_promoted(&self, name: &MemberName) -> Option<&'static str> {
         match self.tags_of(name).priority() {
             0 if self.maintenance.contains_key(name) => Some("is in maintenance"),
             0 if delayed::of(&self.settings, name).is_some() => {
-                Some("replays late on purpose (settings set --member NAME apply_delay= ends that)")
+                Some("is a delayed standby (remove the delay with `settings set --member NAME \
+                 apply_delay=`)")
             }
             0 => Some("is tagged nofailover"),
             _ => None,
         }
     }
 
-    /// The same of what the member announced last; nothing special for one that is unknown.
+    /// The effective tags based on the member's last announcement, or the defaults for an unknown
+    /// member.
     pub fn tags_of(&self, name: &MemberName) -> Tags {
         let member = self.members.get(name);
-        member.map_or_else(Tags::default, |it| self.tags_in_force(name, &it.tags))
+        member.map_or_else(Tags::default, |member| self.tags_in_force(name, &member.tags))
     }
 
     /// A member's effective priority as a sync standby; 0 means never.
     pub fn sync_priority(&self, name: &MemberName) -> u32 {
         let member = self.members.get(name);
-        member.map_or(0, |it| self.tags_in_force(name, &it.tags).sync_priority())
+        member.map_or(0, |member| self.tags_in_force(name, &member.tags).sync_priority())
     }
 
-    /// Whether no commit has to wait for this member, or nobody else could confirm in its place: its server may be
-    /// stopped.
+    /// Whether the member's server may be stopped: it is in no live sync quorum in which another
+    /// standby could take its place.
     pub fn is_spared(&self, name: &MemberName) -> bool {
         let needs_no_other = |rule: &Rule| rule.set.len() as u64 <= u64::from(rule.k);
         let mut rules = self.live_rules.iter();
         rules.all(|rule| !rule.set.contains_key(name) || needs_no_other(rule))
     }
 
-    /// The open request that moves the primary, if any.
+    /// The open switchover or failover request, if any.
     pub fn moving_request(&self) -> Option<&Request> {
         self.requests
             .values()
             .find(|request| request.is_open() && request.kind.moves_primary())
     }
 
-    /// What is scheduled there, if anything.
+    /// The schedule in this slot, if any.
     pub fn scheduled(&self, slot: &Slot) -> Option<&Schedule> {
         let mut all = self.schedules.iter();
         all.find(|schedule| schedule.work.slot() == *slot)
@@ -355,15 +364,16 @@ impl ClusterState {
         open
     }
 
-    /// What this member has to carry out next.
+    /// The next request that this member must execute.
     pub fn next_request_of(&self, name: &MemberName) -> Option<&Request> {
         let mut open = self.open_requests().into_iter();
         open.find(|request| request.kind.carried_out_by() == Some(name))
     }
 
-    /// The lease length a leader must assume may be out: the larger of D and D_prev.
+    /// The longest lease that may be outstanding: the longer of the current and the previous
+    /// length.
     pub fn longest_lease(&self) -> Duration {
-        let now = self.settings.times().lease;
-        self.previous_lease.map_or(now, |before| before.max(now))
+        let current = self.settings.times().lease;
+        self.previous_lease.map_or(current, |previous| previous.max(current))
     }
 }

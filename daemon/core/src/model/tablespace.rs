@@ -1,51 +1,55 @@
-//! Names for what lies within a tablespace's directory beside its content.
+//! Names of clusterd's working directories inside a tablespace directory, and tablespace mappings.
 //!
-//! Such a directory may be a mount point, or lie in one that is root's, so nothing can be put beside it. PostgreSQL looks at
-//! nothing there but the folder of its own version.
+//! A tablespace directory may be a mount point or have a parent owned by root, so working
+//! directories cannot be its siblings. Inside it, PostgreSQL uses only the subdirectory for its own
+//! version.
 
 use std::path::{Path, PathBuf};
 
-/// How names of ours begin in PostgreSQL's directories. Base backups leave them out; pg_rewind removes them.
+/// The prefix of clusterd's entries in PostgreSQL's directories. Base backups skip such entries,
+/// and pg_rewind removes them.
 pub const INSIDE: &str = "pgsql_tmp_clusterd_";
 
-/// Within the directory, under this word.
-pub fn within(home: &Path, word: &str) -> PathBuf {
-    home.join(format!("{INSIDE}{word}"))
+/// The path of the working directory with this suffix inside a tablespace directory.
+pub fn within(tablespace_dir: &Path, suffix: &str) -> PathBuf {
+    tablespace_dir.join(format!("{INSIDE}{suffix}"))
 }
 
-/// The directory in which `place` lies under this word, if it does.
-pub fn home_of<'a>(place: &'a Path, word: &str) -> Option<&'a Path> {
-    let home = place.parent()?;
-    (within(home, word) == place).then_some(home)
+/// The tablespace directory that contains `path`, if `path` is its working directory with this
+/// suffix.
+pub fn home_of<'a>(path: &'a Path, suffix: &str) -> Option<&'a Path> {
+    let tablespace_dir = path.parent()?;
+    (within(tablespace_dir, suffix) == path).then_some(tablespace_dir)
 }
 
-/// Whether a directory that holds only such names is free.
+/// Whether an entry with this name can be ignored when checking that a directory is empty.
 pub fn is_no_data(name: &str) -> bool {
     name == "lost+found" || name.starts_with(INSIDE)
 }
 
-/// `THEIRS=OURS` as PostgreSQL's programs read it: another directory for a tablespace.
-pub fn mapping(theirs: &Path, ours: &Path) -> String {
+/// Formats a tablespace mapping as `OLDDIR=NEWDIR`, the syntax of PostgreSQL's tools.
+pub fn mapping(old_dir: &Path, new_dir: &Path) -> String {
     let escape = |path: &Path| path.display().to_string().replace('=', "\\=");
-    format!("{}={}", escape(theirs), escape(ours))
+    format!("{}={}", escape(old_dir), escape(new_dir))
 }
 
-/// Reads one.
+/// Parses a tablespace mapping.
 ///
 /// # Errors
-/// It has not two absolute paths.
+///
+/// The text does not consist of two absolute paths.
 pub fn read_mapping(text: &str) -> Result<(PathBuf, PathBuf), String> {
-    let is_between = |at: &usize| text.as_bytes()[..*at].last() != Some(&b'\\');
-    let between = text
+    let is_separator = |at: &usize| text.as_bytes()[..*at].last() != Some(&b'\\');
+    let separator = text
         .match_indices('=')
         .map(|(at, _)| at)
-        .find(is_between)
-        .ok_or_else(|| format!("`{text}` is not THEIRS=OURS"))?;
+        .find(is_separator)
+        .ok_or_else(|| format!("invalid tablespace mapping `{text}` (expected OLDDIR=NEWDIR)"))?;
     let path = |part: &str| PathBuf::from(part.replace("\\=", "="));
-    let (theirs, ours) = (path(&text[..between]), path(&text[between + 1..]));
-    match theirs.is_absolute() && ours.is_absolute() {
-        true => Ok((theirs, ours)),
-        false => Err(format!("`{text}` has a relative path (absolute ones)")),
+    let (old_dir, new_dir) = (path(&text[..separator]), path(&text[separator + 1..]));
+    match old_dir.is_absolute() && new_dir.is_absolute() {
+        true => Ok((old_dir, new_dir)),
+        false => Err(format!("invalid tablespace mapping `{text}`: both paths must be absolute")),
     }
 }
 
@@ -55,21 +59,21 @@ mod tests {
 
     #[test]
     fn what_lies_within_is_known_by_its_word() {
-        let home = Path::new("/mnt/fast");
-        let aside = within(home, "aside");
-        assert_eq!(home_of(&aside, "aside"), Some(home));
+        let tablespace_dir = Path::new("/mnt/fast");
+        let aside = within(tablespace_dir, "aside");
+        assert_eq!(home_of(&aside, "aside"), Some(tablespace_dir));
         assert_eq!(home_of(&aside, "clone"), None);
-        assert_eq!(home_of(home, "aside"), None);
+        assert_eq!(home_of(tablespace_dir, "aside"), None);
     }
 
     #[test]
     fn a_mapping_is_read_as_it_is_written() {
-        let (theirs, ours) = (Path::new("/a=b/c"), Path::new("/srv/x=y"));
-        let text = mapping(theirs, ours);
+        let (old_dir, new_dir) = (Path::new("/a=b/c"), Path::new("/srv/x=y"));
+        let text = mapping(old_dir, new_dir);
         assert_eq!(text, "/a\\=b/c=/srv/x\\=y");
         assert_eq!(
             read_mapping(&text),
-            Ok((theirs.to_owned(), ours.to_owned()))
+            Ok((old_dir.to_owned(), new_dir.to_owned()))
         );
         assert!(read_mapping("/a").is_err() && read_mapping("/a=b").is_err());
     }

@@ -1,4 +1,4 @@
-//! PostgreSQL timelines and the file that tells where one parted from another.
+//! PostgreSQL timelines and timeline history files.
 
 use std::fmt;
 
@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use super::lsn::Lsn;
 
-/// A PostgreSQL timeline id. Given by Raft, never used twice (DESIGN section 5.4).
+/// A PostgreSQL timeline id. It is allocated through Raft and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TimelineId(pub u32);
 
 impl TimelineId {
-    /// The timeline that initdb makes.
+    /// The timeline that initdb creates.
     pub const FIRST: TimelineId = TimelineId(1);
 
-    /// The next number.
+    /// The following timeline id.
     pub fn next(self) -> TimelineId {
         TimelineId(self.0 + 1)
     }
@@ -35,24 +35,24 @@ impl fmt::Display for TimelineId {
 /// One line of a timeline history file: `parent` ended at `end`, where the next one begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryLine {
-    /// The timeline that was left.
+    /// The parent timeline.
     pub parent: TimelineId,
-    /// Where it was left.
+    /// The switch point.
     pub end: Lsn,
 }
 
-/// The lines of a `.history` file, oldest first; lines that are comments or blank are passed over.
+/// Parses a `.history` file, oldest entry first, skipping comments and blank lines.
 ///
-/// Returns `None` when a line is neither.
+/// Returns `None` if a line is malformed.
 pub fn parse_history(text: &str) -> Option<Vec<HistoryLine>> {
     let mut lines = Vec::new();
     for line in text.lines().map(str::trim) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let mut words = line.split_whitespace();
-        let parent = TimelineId(words.next()?.parse().ok()?);
-        let end = words.next()?.parse().ok()?;
+        let mut fields = line.split_whitespace();
+        let parent = TimelineId(fields.next()?.parse().ok()?);
+        let end = fields.next()?.parse().ok()?;
         lines.push(HistoryLine { parent, end });
     }
     Some(lines)

@@ -1,5 +1,5 @@
-//! Values with units, as files and operators write them: `"250ms"`, `"16MB"`. As in PostgreSQL's own
-//! files, a kB is 1024 bytes.
+//! Parses and formats values with units, such as `"250ms"` and `"16MB"`. As in PostgreSQL, a kB is
+//! 1024 bytes.
 
 use std::time::Duration;
 
@@ -13,13 +13,15 @@ fn split(text: &str) -> Option<(u64, &str)> {
     Some((digits.parse().ok()?, unit.trim()))
 }
 
-/// Reads `"250ms"`, `"10s"`, `"5min"`, `"1h"`; `"0"` needs no unit.
+/// Parses a duration such as `"250ms"`, `"10s"`, `"5min"` or `"1h"`. `"0"` needs no unit.
 ///
 /// # Errors
-/// A sentence that shows the text and the form that would do.
+///
+/// The text is invalid. The message shows the expected format.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let bad =
-        || format!("`{text}` is not a time (write it as \"250ms\", \"10s\", \"5min\" or \"1h\")");
+        || format!("invalid duration `{text}` (expected a value such as \"250ms\", \"10s\", \"5min\" or \
+         \"1h\")");
     let (number, unit) = split(text).ok_or_else(bad)?;
     let factor = match unit {
         "ms" => 1,
@@ -35,12 +37,13 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(bad)
 }
 
-/// Reads `"512kB"`, `"16MB"`, `"4GB"`, `"1TB"`; `"0"` needs no unit. Unit of the answer: bytes.
+/// Parses a size such as `"512kB"`, `"16MB"`, `"4GB"` or `"1TB"` into bytes. `"0"` needs no unit.
 ///
 /// # Errors
-/// A sentence that shows the text and the form that would do.
+///
+/// The text is invalid. The message shows the expected format.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let bad = || format!("`{text}` is not a size (write it as \"512kB\", \"16MB\" or \"4GB\")");
+    let bad = || format!("invalid size `{text}` (expected a value such as \"512kB\", \"16MB\" or \"4GB\")");
     let (number, unit) = split(text).ok_or_else(bad)?;
     let factor = match unit {
         "B" => 1,
@@ -54,14 +57,14 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     number.checked_mul(factor).ok_or_else(bad)
 }
 
-/// The shortest form [`duration`] reads back as the same.
+/// Formats a duration in the shortest form that [`duration`] parses to the same value.
 pub fn show_duration(time: Duration) -> String {
     let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let units = [("h", 3_600_000), ("min", 60_000), ("s", 1000)];
     show(ms, &units, "ms")
 }
 
-/// The shortest form [`bytes`] reads back as the same.
+/// Formats a size in the shortest form that [`bytes`] parses to the same value.
 pub fn show_bytes(bytes: u64) -> String {
     let units = [
         ("TB", 1_u64 << 40),

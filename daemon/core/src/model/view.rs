@@ -1,4 +1,4 @@
-//! The sole inputs of `decide`: one gathered look each. Never edited after they are made.
+//! The only inputs of `decide`: immutable views, gathered once per decision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,58 +10,61 @@ use super::member::{Busy, Health, MemberReport};
 use super::postgres::PostgresStatus;
 use super::state::ClusterState;
 
-/// A member's newest report and how old it is on the leader's clock.
+/// A member's latest report and its age on the leader's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// What it said.
+    /// The report.
     pub report: MemberReport,
-    /// Since it arrived.
+    /// The time since the report arrived.
     pub age: Duration,
 }
 
-/// What the leader's loop looks at.
+/// The input of the leader's control loop.
 #[derive(Clone, Debug)]
 pub struct ClusterView<'a> {
     /// The leader's own Raft id.
     pub me: NodeId,
-    /// The applied truth; this process leads and is ready.
+    /// The applied cluster state. This process is the Raft leader and is ready.
     pub state: &'a ClusterState,
-    /// Times in force.
+    /// The current lease and Raft timing.
     pub times: LeaseTimes,
-    /// The newest report of every member, by name; absent = never heard since this leader leads.
+    /// Each member's latest report. A member is absent if it has not reported to this leader.
     pub reports: &'a BTreeMap<MemberName, Seen>,
     /// How long this process has been leader.
     pub leading_for: Duration,
-    /// Since the base of the wait moved (start, vote, last confirmation).
+    /// The time since the latest of: process start, becoming leader, and the last confirmed
+    /// renewal.
     pub base_age: Duration,
-    /// Since the latest Grant was committed or applied here.
+    /// The time since the latest grant was committed or applied locally.
     pub grant_age: Option<Duration>,
-    /// Every lease that may be out has run out.
+    /// Whether every lease that may be outstanding has expired.
     pub lease_waited_out: bool,
-    /// How long until then.
+    /// The time remaining until `lease_waited_out`.
     pub wait_left: Duration,
-    /// Since the newest reign was seen to leave the phase `granted` here.
+    /// The time since this process saw the latest epoch leave the `granted` phase.
     pub ended_age: Duration,
-    /// Raft's voters now.
+    /// The current Raft voters.
     pub voters: &'a [NodeId],
-    /// Raft's learners now, each with whether it has caught up.
+    /// The current Raft learners, each with whether it has caught up.
     pub learners: &'a [(NodeId, bool)],
-    /// Since this leader last asked another member to lead.
+    /// The time since this leader last asked another member to take over Raft leadership.
     pub elect_asked_age: Option<Duration>,
-    /// W(D_prev) has passed since SetD was applied, this process was elected or started.
+    /// Whether the previous lease length has been waited out since the latest of: applying the
+    /// change, becoming leader, and process start.
     pub previous_lease_settled: bool,
-    /// Grants of the last ten minutes, newest last: how long ago.
+    /// The ages of the grants of the last ten minutes, oldest first.
     pub recent_grants: &'a [Duration],
-    /// Since this leader first saw each open request in its present step.
+    /// For each open request, the time since this leader first saw it in its current step.
     pub request_ages: &'a BTreeMap<super::ids::RequestId, Duration>,
-    /// The leader's wall clock, Unix milliseconds: for what is done on a schedule and for nothing else. None
-    /// where nothing is done on a schedule.
+    /// The leader's wall clock in Unix milliseconds, used only for schedules. `None` disables
+    /// scheduled actions.
     pub wall_unix_ms: Option<u64>,
 }
 
 impl<'a> ClusterView<'a> {
-    /// A look at a settled cluster: every lease has run out, nothing was asked or granted lately, no
-    /// learner. For questions such as "if the primary died now …"; the leader's own look has more.
+    /// A view of a quiescent cluster: all leases have expired, and there are no recent grants,
+    /// leadership requests or learners. Used for hypothetical questions, such as the outcome of a
+    /// failover now.
     pub fn settled(
         me: NodeId,
         state: &'a ClusterState,
@@ -90,7 +93,7 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// A report counts as fresh within this time: the report interval is well below it.
+    /// The maximum age of a fresh report. It is well above the report interval.
     pub fn fresh_within(&self) -> Duration {
         (self.times.renew * 4).max(Duration::from_millis(600))
     }
@@ -101,7 +104,7 @@ impl<'a> ClusterView<'a> {
         seen.is_some_and(|seen| seen.report.health.is_corrupt())
     }
 
-    /// The newest report of a member, if it is fresh.
+    /// A member's latest report, if it is fresh.
     pub fn fresh(&self, member: &MemberName) -> Option<&MemberReport> {
         self.reports
             .get(member)
@@ -110,183 +113,191 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-/// An interrupted rewind or clone: the data directory is never started with it [D4].
+/// Marks a data directory that must not be started, such as one with an interrupted rewind or
+/// clone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Marker {
-    /// initdb had begun.
+    /// initdb was started.
     Initdb,
-    /// A clone into place had begun.
+    /// A clone into the data directory was started.
     Clone,
-    /// pg_rewind had begun.
+    /// pg_rewind was started.
     Rewind,
-    /// The server was out of recovery without a Grant: what it wrote is not the cluster's.
+    /// The server left recovery without a grant, so its writes are not part of the cluster's
+    /// history.
     Strayed,
 }
 
-/// What a member keeps durably outside PGDATA.
+/// The state that a member persists outside PGDATA.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Durable {
-    /// The life of its data directory.
+    /// The incarnation of its data directory.
     pub incarnation: Option<Incarnation>,
-    /// The promise: no WAL of an epoch below this is acknowledged.
+    /// The member never acknowledges WAL from an epoch below this one.
     pub min_epoch: Epoch,
-    /// The newest epoch whose Grant is used up.
+    /// The latest epoch whose grant the member has consumed.
     pub used: Epoch,
-    /// The epoch this PostgreSQL was promoted under and has not been rejoined since.
+    /// The epoch in which this server was promoted, until it rejoins as a standby.
     #[serde(default)]
     pub promoted: Epoch,
-    /// The newest epoch whose WAL may lie here: durable before this member follows, is promoted or
-    /// is rewound, and before a copy counts. None: none so far, or written by a version that did not say.
+    /// The latest epoch whose WAL may be in the data directory. It is persisted before the member
+    /// follows a primary, is promoted or is rewound, and before a clone is used. `None` if there is
+    /// none yet or an older version wrote the record.
     #[serde(default)]
     pub line: Option<Epoch>,
-    /// An interrupted long step.
+    /// Set while the data directory must not be started.
     pub marker: Option<Marker>,
-    /// What this member had before the cluster was restored.
+    /// The data directory kept from before a cluster restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aside: Option<Aside>,
 }
 
-/// A data directory that is kept beside the one in use, as it was left.
+/// A pre-restore data directory, kept unchanged next to the one in use.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Aside {
-    /// Of which restore.
+    /// The restore that replaced it.
     pub restore: super::ids::RequestId,
-    /// Its life; none: there was none.
+    /// Its incarnation, or `None` if the member had no data directory.
     pub incarnation: Option<Incarnation>,
-    /// The epoch its PostgreSQL was promoted under and had not been rejoined since.
+    /// The epoch in which it was promoted, if it had not rejoined as a standby since.
     pub promoted: Epoch,
-    /// The newest epoch whose WAL may lie in it.
+    /// The latest epoch whose WAL it may contain.
     pub line: Option<Epoch>,
-    /// What had been interrupted in it.
+    /// The marker that it had, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub marker: Option<Marker>,
-    /// It is being put back: whatever took its place is gone already.
+    /// Whether it is being moved back. The directory that replaced it is already removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_returning: bool,
 }
 
 impl Aside {
-    /// The restore, when what is kept could become the cluster's again: a rewind or a copy had not been cut off in it.
+    /// The restore id, if the directory is intact (no interrupted rewind or clone) and can be used
+    /// to undo the restore.
     pub fn whole(&self) -> Option<&super::ids::RequestId> {
         let is_whole = self.marker.is_none() && self.incarnation.is_some();
         is_whole.then_some(&self.restore)
     }
 }
 
-/// A clone that did not fit.
+/// A clone that failed for lack of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoRoom {
-    /// What was still missing when it was given up.
+    /// The number of bytes still needed when the clone was aborted.
     pub needs_bytes: u64,
-    /// What was free then.
+    /// The number of bytes free at that time.
     pub has_bytes: u64,
-    /// It would not fit in the place of the old copy either.
+    /// Whether the clone would not fit even after removing the old data directory.
     pub even_in_place: bool,
 }
 
-/// A primary that was stopped cleanly, so that it can record lower values of the parameters that
-/// recovery does not lower [L1].
+/// A primary that was shut down cleanly in order to record lower values of the parameters that
+/// recovery refuses to lower.
 ///
-/// Known to one life of the daemon only. The next one starts PostgreSQL as ever: nothing is lowered,
-/// or, where the run had ended, its Grant is given back and the next one starts behind the run's records.
+/// This is not persisted. A restarted daemon starts PostgreSQL normally: either nothing is lowered
+/// or, if the single-user run had finished, the grant is released and the next epoch starts after
+/// that run's WAL records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lowering {
-    /// The epoch it was primary in.
+    /// The epoch in which the server was primary.
     pub epoch: Epoch,
-    /// When it had stopped.
+    /// When the server stopped.
     pub since: Moment,
-    /// How far it is.
+    /// The progress of the single-user run.
     pub run: LoweringRun,
 }
 
-/// The run that records lower values.
+/// The progress of the `postgres --single` run that records lower parameter values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoweringRun {
-    /// Not tried yet.
+    /// Not attempted yet.
     Due,
-    /// Tried once, which is enough: the server starts with what it had.
+    /// The run failed and is not retried. The server starts with the previous values.
     Failed,
-    /// The WAL ends here, behind its records.
+    /// The run succeeded, and the WAL now ends at this LSN.
     Recorded(super::lsn::Lsn),
 }
 
-/// What the guard says of the processes.
+/// The guard's report on the PostgreSQL processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessSet {
-    /// Positively confirmed: no process of this PostgreSQL exists.
+    /// Whether it is verified that no process of this PostgreSQL server exists.
     pub is_empty: bool,
-    /// The epoch the set is armed for.
+    /// The epoch for which the guard enforces a lease deadline.
     pub armed: Option<Epoch>,
-    /// Processes of our data directory that the guard did not start.
+    /// Whether the data directory has processes that the guard did not start.
     pub has_foreign: bool,
-    /// The guard answers.
+    /// Whether the guard is responding.
     pub guard_answers: bool,
 }
 
-/// What a member's own loop looks at.
+/// The input of a member's control loop.
 #[derive(Clone, Debug)]
 pub struct MemberView<'a> {
     /// This host's clock.
     pub now: Moment,
-    /// Own name.
+    /// This member's name.
     pub me: &'a MemberName,
-    /// Whether this member has a PostgreSQL.
+    /// Whether this member is a witness, without PostgreSQL.
     pub is_witness: bool,
-    /// The truth as applied here; may lag.
+    /// The locally applied cluster state, which may be stale.
     pub state: &'a ClusterState,
-    /// Since this process started it has applied everything a leader then had committed. Before
-    /// that the truth may be from before the restart, and nothing is stopped or started by it.
+    /// Whether this process has caught up with a leader's commit index since it started. Until then
+    /// the state may predate the restart, and PostgreSQL is neither started nor stopped based on
+    /// it.
     pub truth_is_current: bool,
-    /// Times in force.
+    /// The current lease and Raft timing.
     pub times: LeaseTimes,
-    /// What is durable here.
+    /// The member's persisted state.
     pub durable: &'a Durable,
-    /// What PostgreSQL is.
+    /// The state of the PostgreSQL server.
     pub postgres: &'a PostgresStatus,
     /// System identifier of the data directory, when it has one.
     pub system_identifier: Option<u64>,
-    /// What the guard says.
+    /// The guard's report on the PostgreSQL processes.
     pub set: &'a ProcessSet,
-    /// The lease held.
+    /// The lease that this member holds.
     pub holder: &'a Holder,
-    /// Probes.
+    /// Probe and check results.
     pub health: &'a Health,
-    /// Long work under way.
+    /// The long-running operation in progress.
     pub busy: Option<&'a Busy>,
-    /// The seal for the current promise, when proven.
+    /// The seal for the current `min_epoch`, once verified.
     pub seal: Option<&'a super::member::SealReport>,
-    /// The fork of the running primary's timeline is known and roles exist (set by the daemon after
-    /// its post-promotion steps).
+    /// Whether the post-promotion steps are complete: the timeline's fork LSN is known and the
+    /// roles exist.
     pub is_prepared: bool,
-    /// A drain was done for this request.
+    /// The switchover for which writers were drained, with the flush LSN afterwards.
     pub drained: Option<&'a (super::ids::RequestId, super::lsn::Lsn)>,
-    /// The newest restart, reload or reinit request carried out here.
+    /// The latest restart, reload or reinit request that this member completed.
     pub done_request: Option<&'a super::ids::RequestId>,
-    /// The epoch whose Release is on its way to the leader.
+    /// The epoch whose `Release` is being sent to the leader.
     pub releasing: Option<Epoch>,
-    /// The epoch that was given back here by killing its PostgreSQL, and why.
+    /// The epoch that this member abandoned by killing PostgreSQL, and the reason.
     pub gave_up: Option<&'a (Epoch, String)>,
-    /// It was stopped so that lower values can be recorded.
+    /// Set if PostgreSQL was stopped in order to record lower parameter values.
     pub lowering: Option<&'a Lowering>,
-    /// The end of WAL of the stopped server could not be read from disk: recovery must say it.
+    /// Whether the stopped server's end of WAL could not be read from disk, so recovery must
+    /// determine it.
     pub cannot_read_wal: bool,
-    /// It was stopped because it had diverged, and not rewound since.
+    /// Whether the server was stopped because it diverged, and has not been rewound since.
     pub needs_rewind: bool,
-    /// The last rewind failed in a way only a clone cures.
+    /// Whether the last rewind failed in a way that requires a clone.
     pub rewind_impossible: bool,
     /// The flush mark of this incarnation, as known to this or any other member.
     pub high_water: Option<super::lsn::Lsn>,
-    /// The last clone did not fit, a short while ago.
+    /// Set if a recent clone failed for lack of disk space.
     pub no_room: Option<&'a NoRoom>,
-    /// Another standby of whom the last clone could not be made: the next one is the holder's.
+    /// The standby from which the last clone failed. The next clone uses the primary.
     pub spent_donor: Option<&'a MemberName>,
-    /// The standby that its tag names gave it nothing, a short while ago: it streams from the primary.
+    /// The `replicatefrom` upstream that recently sent no WAL. The member streams from the primary
+    /// instead.
     pub spent_source: Option<&'a MemberName>,
-    /// Its operator allows this member to remove the old copy first when two do not fit.
+    /// Whether the old data directory may be removed before a clone if both do not fit.
     pub clones_in_place: bool,
-    /// What the leader last told of all members.
+    /// All members' reports, as last relayed by the leader.
     pub reports: &'a BTreeMap<MemberName, Seen>,
 }
