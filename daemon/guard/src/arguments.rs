@@ -1,4 +1,4 @@
-//! The command line, checked as a whole: every problem is reported at once, exit code 2.
+//! Command-line parsing and validation. All problems are reported at once, with exit code 2.
 
 use std::path::{Path, PathBuf};
 
@@ -8,90 +8,93 @@ use nix::unistd::Uid;
 use crate::cgroup;
 use crate::privileges::Account;
 
-/// As written on the command line.
+/// The unvalidated command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "clusterd-guard",
     version,
-    about = "Parent of the postmaster and dead-man's switch"
+    about = "Run PostgreSQL as a child process and kill it before its lease expires"
 )]
 struct Written {
-    /// Unix socket to serve; its directory must exist.
+    /// Listen on this Unix socket; its directory must exist.
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// The PostgreSQL data directory; it need not exist yet.
+    /// Supervise this PostgreSQL data directory; it need not exist yet.
     #[arg(long, value_name = "PATH")]
     data_dir: Option<PathBuf>,
-    /// User that PostgreSQL runs as and that may use the socket; needed when started as root.
+    /// Run PostgreSQL as this user, who may also use the socket; required when started as root.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// auto: below the guard's own control group; none; or the parent group's directory.
+    /// Create the control group below the guard's own (auto), below this directory, or not at all
+    /// (none).
     #[arg(long, value_name = "auto|none|PATH", default_value = "auto")]
     cgroup: String,
-    /// SCHED_FIFO priority, 1 to 99; 0 asks for none.
+    /// Run with this SCHED_FIFO priority, from 1 to 99; 0 disables real-time scheduling.
     #[arg(long, value_name = "N", default_value = "10")]
     realtime_priority: String,
-    /// The daemon's record of this member (member.json in its state directory): while it knows of no
-    /// data directory, a PostgreSQL that runs in the data directory is waited for, not killed.
+    /// Read the daemon's member record (member.json in its state directory) from this path. While
+    /// it records no data directory, wait for a PostgreSQL server running there instead of killing
+    /// it.
     #[arg(long, value_name = "PATH")]
     member_record: Option<PathBuf>,
-    /// Watchdog device, open and fed only while a lease is valid.
+    /// Use this watchdog device, which is opened and fed only while a lease is valid.
     #[arg(long, value_name = "PATH")]
     watchdog: Option<PathBuf>,
-    /// Timeout given to the watchdog device, in seconds; 0 leaves the device's own.
+    /// Set the watchdog device's timeout, in seconds; 0 keeps the current timeout.
     #[arg(long, value_name = "SECONDS", default_value = "0")]
     watchdog_timeout: String,
 }
 
-/// Where the control group comes from.
+/// Where to create the control group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CgroupChoice {
-    /// Below the guard's own group if that works, else none.
+    /// Below the guard's own group if possible; otherwise use none.
     Auto,
-    /// Never.
+    /// Use no control group.
     None,
-    /// Below this directory; it must work.
+    /// Below this directory. A failure is fatal.
     Below(PathBuf),
 }
 
-/// The checked command line.
+/// The validated command line.
 #[derive(Debug, Clone)]
 pub struct Arguments {
     /// Absolute path of the socket.
     pub socket: PathBuf,
-    /// Absolute path of the data directory, its parent without symbolic links.
+    /// Absolute path of the data directory, with symbolic links resolved.
     pub data_dir: PathBuf,
-    /// Who PostgreSQL runs as, and who may use the socket.
+    /// The account that PostgreSQL runs as and that may use the socket.
     pub account: Account,
-    /// Control group.
+    /// Where to create the control group.
     pub cgroup: CgroupChoice,
-    /// 0: none.
+    /// The SCHED_FIFO priority, or 0 to disable real-time scheduling.
     pub realtime_priority: i32,
-    /// The daemon's record of this member.
+    /// Path of the daemon's member record.
     pub member_record: Option<PathBuf>,
     /// Watchdog device.
     pub watchdog: Option<PathBuf>,
-    /// Seconds, 0: the device's own.
+    /// The watchdog timeout in seconds, or 0 to keep the device's current timeout.
     pub watchdog_timeout: i32,
 }
 
-/// Reads the process's command line.
+/// Parses and validates the process's command line.
 ///
 /// # Errors
-/// All problems, one sentence each.
+///
+/// Returns one message per invalid argument.
 pub fn read() -> Result<Arguments, Vec<String>> {
     check(Written::parse())
 }
 
-fn check(written: Written) -> Result<Arguments, Vec<String>> {
+fn check(raw: Written) -> Result<Arguments, Vec<String>> {
     let mut problems = Vec::new();
-    let socket = require(written.socket, "--socket", &mut problems);
+    let socket = require(raw.socket, "--socket", &mut problems);
     if !socket.as_os_str().is_empty() && !socket.parent().is_some_and(Path::is_dir) {
         problems.push("--socket: its directory does not exist (create it first)".to_owned());
     }
-    let data_dir = require(written.data_dir, "--data-dir", &mut problems);
-    let account = account(written.user.as_deref(), &mut problems);
-    let cgroup = match written.cgroup.as_str() {
+    let data_dir = require(raw.data_dir, "--data-dir", &mut problems);
+    let account = account(raw.user.as_deref(), &mut problems);
+    let cgroup = match raw.cgroup.as_str() {
         "auto" => CgroupChoice::Auto,
         "none" => CgroupChoice::None,
         path => CgroupChoice::Below(path.into()),
@@ -100,18 +103,19 @@ fn check(written: Written) -> Result<Arguments, Vec<String>> {
         && !(path.is_absolute() && cgroup::is_group(path))
     {
         problems.push(format!(
-            "--cgroup: {} is no cgroup v2 directory with cgroup.kill (auto and none need none)",
+            "--cgroup: {} is not a cgroup v2 directory with cgroup.kill (use auto or none \
+             instead)",
             path.display()
         ));
     }
     let realtime_priority = number(
-        &written.realtime_priority,
+        &raw.realtime_priority,
         99,
         "--realtime-priority",
         &mut problems,
     );
     let watchdog_timeout = number(
-        &written.watchdog_timeout,
+        &raw.watchdog_timeout,
         3_600,
         "--watchdog-timeout",
         &mut problems,
@@ -123,8 +127,8 @@ fn check(written: Written) -> Result<Arguments, Vec<String>> {
             account,
             cgroup,
             realtime_priority,
-            member_record: written.member_record,
-            watchdog: written.watchdog,
+            member_record: raw.member_record,
+            watchdog: raw.watchdog,
             watchdog_timeout,
         }),
         Some(_) | None => Err(problems),
@@ -144,12 +148,12 @@ fn require(path: Option<PathBuf>, name: &str, problems: &mut Vec<String>) -> Pat
     path
 }
 
-fn number(text: &str, highest: i32, name: &str, problems: &mut Vec<String>) -> i32 {
+fn number(text: &str, max: i32, name: &str, problems: &mut Vec<String>) -> i32 {
     match text.parse() {
-        Ok(number) if (0..=highest).contains(&number) => number,
+        Ok(number) if (0..=max).contains(&number) => number,
         Ok(_) | Err(_) => {
             problems.push(format!(
-                "{name}: {text} is not a number from 0 to {highest}"
+                "{name}: {text} is not a number from 0 to {max}"
             ));
             0
         }
@@ -165,7 +169,7 @@ fn account(name: Option<&str>, problems: &mut Vec<String>) -> Option<Account> {
     match found {
         Err(error) => problems.push(format!("--user: {error}")),
         Ok(account) if account.uid.is_root() => {
-            problems.push("--user: PostgreSQL refuses root (name the user it runs as)".to_owned());
+            problems.push("--user: PostgreSQL cannot run as root (specify an unprivileged user)".to_owned());
         }
         Ok(account) if !is_root && account.uid != Uid::effective() => problems.push(format!(
             "--user: only root can run PostgreSQL as {} (start the guard as that user)",
@@ -176,14 +180,14 @@ fn account(name: Option<&str>, problems: &mut Vec<String>) -> Option<Account> {
     None
 }
 
-/// The same directory must give the same control group name however it is written.
+/// Canonicalizes the path, so that one directory always maps to the same control group name.
 fn without_links(path: &Path) -> PathBuf {
     match (
         path.canonicalize(),
         path.parent().map(Path::canonicalize),
         path.file_name(),
     ) {
-        (Ok(whole), _, _) => whole,
+        (Ok(canonical), _, _) => canonical,
         (Err(_), Some(Ok(parent)), Some(name)) => parent.join(name),
         (Err(_), _, _) => path.to_owned(),
     }
@@ -195,7 +199,7 @@ mod tests {
 
     #[test]
     fn all_problems_are_reported_at_once() {
-        let written = Written::parse_from([
+        let raw = Written::parse_from([
             "clusterd-guard",
             "--socket=relative",
             "--user=no-such-user-here",
@@ -203,7 +207,7 @@ mod tests {
             "--realtime-priority=100",
             "--watchdog-timeout=x",
         ]);
-        let problems = check(written).expect_err("nothing of this is right");
+        let problems = check(raw).expect_err("all arguments are invalid");
         for name in [
             "--socket",
             "--data-dir",
@@ -213,7 +217,7 @@ mod tests {
             "--watchdog-t",
         ] {
             assert!(
-                problems.iter().any(|it| it.starts_with(name)),
+                problems.iter().any(|problem| problem.starts_with(name)),
                 "{name}: {problems:?}"
             );
         }

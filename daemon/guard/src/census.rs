@@ -1,8 +1,8 @@
-//! Who is there: the processes of our PostgreSQL, those of a PostgreSQL in our data directory that
-//! somebody else started, and those of our tools that work in the data directory.
+//! Finds all processes that could write to the data directory: the supervised PostgreSQL server,
+//! servers started outside the guard, and servers run by the guard's tools.
 //!
-//! "Empty" is a positive statement: it is made from a census that was taken without an error and
-//! found none of the three.
+//! The process set is reported as empty only after a scan that had no error and found none of
+//! these.
 
 use std::collections::HashSet;
 use std::io;
@@ -11,29 +11,30 @@ use crate::cgroup::Groups;
 use crate::processes::{self, Depth, Identity, Process};
 use crate::tools::Tools;
 
-/// Everybody who could write to the data directory.
+/// The processes that could write to the data directory.
 #[derive(Debug, Default)]
 pub struct Census {
-    /// In our process set.
+    /// Processes of the supervised server.
     pub own: Vec<Process>,
-    /// PostgreSQL in our data directory, not ours.
+    /// PostgreSQL processes in the data directory that the guard did not start.
     pub foreign: Vec<Process>,
-    /// PostgreSQL in our data directory, run by one of our tools.
+    /// PostgreSQL processes in the data directory that a tool started.
     pub of_tools: Vec<Process>,
 }
 
 impl Census {
-    /// Nobody at all.
+    /// Whether no process was found.
     pub fn is_empty(&self) -> bool {
         self.own.is_empty() && self.foreign.is_empty() && self.of_tools.is_empty()
     }
 }
 
-/// Looks at the control group if there is one, else at the guard's descendants, and in both cases
-/// at every process that works in one of the directories.
+/// Scans the control group or, without one, the guard's descendants. Also scans for PostgreSQL
+/// processes whose working directory is one of `directories`.
 ///
 /// # Errors
-/// Something could not be read: then nothing is known.
+///
+/// `/proc` or the control group could not be read, so nothing may be concluded.
 pub fn take(
     groups: Option<&Groups>,
     directories: &[Identity],
@@ -46,11 +47,12 @@ pub fn take(
     }
 }
 
-/// Only the PostgreSQL processes in the directories, whosever they are: they are the ones that can
-/// acknowledge a write, and finding them costs a sixth of a look at everybody's parents.
+/// Scans only for PostgreSQL processes in `directories`, regardless of who started them. Only these
+/// can acknowledge a write, and finding them costs a sixth of a full scan.
 ///
 /// # Errors
-/// Something could not be read: then nothing is known.
+///
+/// `/proc` could not be read, so nothing may be concluded.
 pub fn take_quickly(directories: &[Identity]) -> io::Result<Census> {
     let own = processes::scan(directories, Depth::InDirectories)?;
     Ok(Census {
@@ -59,15 +61,15 @@ pub fn take_quickly(directories: &[Identity]) -> io::Result<Census> {
     })
 }
 
-/// The directories are scanned first and the groups read second: a process found by the scan that
-/// is in no group has either ended meanwhile (looked at again) or is really foreign.
+/// Scans the directories before reading the groups. A scanned process that is in no group has then
+/// either exited in between, which is rechecked, or is really foreign.
 fn by_group(groups: &Groups, directories: &[Identity], tools: &Tools) -> io::Result<Census> {
     let found = processes::scan(directories, Depth::InDirectories)?;
     let own: HashSet<i32> = groups.postgres.processes()?.into_iter().collect();
-    let of_tools = tools.group_processes();
+    let tool_pids = tools.group_processes();
     let mut census = Census::default();
     for process in found {
-        if of_tools.contains(&process.pid) {
+        if tool_pids.contains(&process.pid) {
             census.of_tools.push(process);
         } else if !own.contains(&process.pid) && is_still(&process) {
             census.foreign.push(process);
@@ -84,16 +86,17 @@ fn by_descent(directories: &[Identity], tools: &Tools, guard: i32) -> io::Result
     let mut census = Census::default();
     for process in all {
         let branch = branches.get(&process.pid);
-        let is_of_tool = sessions.contains(&process.session)
+        let belongs_to_tool = sessions.contains(&process.session)
             || branch.is_some_and(|branch| sessions.contains(branch));
-        if is_of_tool {
+        if belongs_to_tool {
             if process.is_ours_by_directory {
                 census.of_tools.push(process);
             }
         } else if branch.is_some() {
             census.own.push(process);
         } else if process.is_ours_by_directory && is_still(&process) {
-            // Its parent may have ended while the list was made: ask again before calling it foreign.
+            // Its parent may have exited during the scan, so recheck before classifying it as
+            // foreign.
             if processes::descends_from(process.pid, guard) {
                 census.own.push(process);
             } else {
@@ -105,5 +108,5 @@ fn by_descent(directories: &[Identity], tools: &Tools, guard: i32) -> io::Result
 }
 
 fn is_still(process: &Process) -> bool {
-    processes::read(process.pid).is_some_and(|now| now.start_time == process.start_time)
+    processes::read(process.pid).is_some_and(|current| current.start_time == process.start_time)
 }

@@ -1,9 +1,9 @@
-//! The control group that holds the postmaster: entered before the program runs, killed with one
-//! write, empty when the kernel says so.
+//! The control group that contains the postmaster. A child enters it before `execve`, one write
+//! kills all its processes, and the kernel reports when it is empty.
 //!
-//! Only cgroup v2 with `cgroup.kill` (Linux 5.14) is used; it may be mounted at `/sys/fs/cgroup` or,
-//! on hybrid systems, at `/sys/fs/cgroup/unified`. No controller is enabled: the group is a list of
-//! processes that nobody can leave, not a limit.
+//! This requires cgroup v2 with `cgroup.kill` (Linux 5.14), mounted at `/sys/fs/cgroup` or, on
+//! hybrid systems, at `/sys/fs/cgroup/unified`. No controller is enabled: the group only tracks
+//! processes and sets no resource limit.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -13,20 +13,20 @@ use std::path::{Path, PathBuf};
 
 use crate::privileges::Account;
 
-/// Why there is no control group.
+/// Why a control group could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No cgroup2 file system is mounted, or this process is not in its tree.
-    #[error("no cgroup v2 is mounted where this process can be found in it")]
+    #[error("no cgroup v2 hierarchy that contains this process is mounted")]
     NotMounted,
-    /// A directory or file of the tree could not be used.
+    /// An operation on a cgroup directory or file failed.
     #[error("could not {operation} {path}")]
     Use {
-        /// Verb.
+        /// The failed operation.
         operation: &'static str,
-        /// Object.
+        /// The affected path.
         path: PathBuf,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -63,8 +63,8 @@ impl Group {
                 })
         };
         let (procs, kill) = (open("cgroup.procs")?, open("cgroup.kill")?);
-        // Each level of groups is accounted for at every switch of a task; the service's own group has
-        // what people look at. Linux before 6.1 has no such file.
+        // Pressure accounting costs time per cgroup level at every task switch, and the service's
+        // own group already provides it. The file does not exist before Linux 6.1.
         let _ = fs::write(path.join("cgroup.pressure"), "0");
         if let Some(account) = owner {
             for name in ["cgroup.kill", "cgroup.procs"] {
@@ -84,43 +84,46 @@ impl Group {
         Ok(Self { path, procs, kill })
     }
 
-    /// Where it is.
+    /// The group's directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The file a child writes itself into.
+    /// The `cgroup.procs` file, which a child writes to in order to join the group.
     pub fn procs_file(&self) -> BorrowedFd<'_> {
         self.procs.as_fd()
     }
 
-    /// SIGKILL to everyone in it, in one step that no fork can outrun.
+    /// Sends SIGKILL to all processes in the group atomically, so that none can escape by forking.
     ///
     /// # Errors
-    /// The kernel refused.
+    ///
+    /// The write to `cgroup.kill` failed.
     pub fn kill(&self) -> io::Result<()> {
         (&self.kill).write_all(b"1")
     }
 
-    /// Processes in it, zombies not counted.
+    /// The pids in the group, excluding zombies.
     ///
     /// # Errors
-    /// The file could not be read.
+    ///
+    /// `cgroup.procs` could not be read.
     pub fn processes(&self) -> io::Result<Vec<i32>> {
         let text = fs::read_to_string(self.path.join("cgroup.procs"))?;
         Ok(text.lines().filter_map(|line| line.parse().ok()).collect())
     }
 
-    /// The kernel's own word that nobody is left in it or below it.
+    /// Whether the kernel reports that the group and its descendants are empty.
     ///
     /// # Errors
-    /// The file could not be read.
+    ///
+    /// `cgroup.events` could not be read.
     pub fn is_empty(&self) -> io::Result<bool> {
         let text = fs::read_to_string(self.path.join("cgroup.events"))?;
         Ok(text.lines().any(|line| line == "populated 0"))
     }
 
-    /// Removes the directory; it stays if somebody is in it.
+    /// Removes the group, unless it still contains a process.
     pub fn remove(self) {
         let _ = fs::remove_dir(&self.path);
     }
@@ -131,16 +134,18 @@ impl Group {
 pub struct Groups {
     root: PathBuf,
     owner: Option<Account>,
-    /// The postmaster's.
+    /// The postmaster's group.
     pub postgres: Group,
     tools: PathBuf,
 }
 
 impl Groups {
-    /// Finds or makes the groups below `parent`; none: below this process's own group.
+    /// Opens or creates the groups below `parent`, or below this process's own group if it is
+    /// `None`.
     ///
     /// # Errors
-    /// There is no usable cgroup v2.
+    ///
+    /// There is no usable cgroup v2 hierarchy.
     pub fn open(parent: Option<&Path>, name: &str, owner: Option<&Account>) -> Result<Self, Error> {
         let parent = match parent {
             Some(path) => path.to_owned(),
@@ -166,23 +171,26 @@ impl Groups {
         })
     }
 
-    /// The directory that holds all of them.
+    /// The directory that contains all groups.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// A group for one tool.
+    /// Creates a group for one tool.
     ///
     /// # Errors
-    /// The kernel refused.
+    ///
+    /// The group could not be created.
     pub fn for_tool(&self, id: u64) -> Result<Group, Error> {
         Group::create(self.tools.join(id.to_string()), self.owner.as_ref())
     }
 
-    /// Kills whatever is in any of them and says how many there were; for a guard's start.
+    /// Kills all processes in the groups below `root` and returns their number. Used at guard
+    /// startup.
     ///
     /// # Errors
-    /// The tree could not be read or written.
+    ///
+    /// The groups could not be read or written.
     pub fn kill_left_over(root: &Path) -> io::Result<usize> {
         let mut groups = vec![root.join("pg"), root.join("tools")];
         match fs::read_dir(root.join("tools")) {
@@ -190,8 +198,8 @@ impl Groups {
                 groups.extend(
                     entries
                         .flatten()
-                        .map(|it| it.path())
-                        .filter(|it| it.is_dir()),
+                        .map(|entry| entry.path())
+                        .filter(|path| path.is_dir()),
                 );
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -215,10 +223,11 @@ impl Groups {
         Ok(found)
     }
 
-    /// Nobody is left in any group below `root`.
+    /// Whether all groups below `root` are empty.
     ///
     /// # Errors
-    /// The tree could not be read.
+    ///
+    /// `cgroup.events` could not be read.
     pub fn is_empty(root: &Path) -> io::Result<bool> {
         match fs::read_to_string(root.join("cgroup.events")) {
             Ok(text) => Ok(text.lines().any(|line| line == "populated 0")),
@@ -227,7 +236,7 @@ impl Groups {
         }
     }
 
-    /// Removes the directories; those with somebody in them stay.
+    /// Removes the groups, except those that still contain a process.
     pub fn remove(self) {
         let Self {
             root,
@@ -241,12 +250,12 @@ impl Groups {
     }
 }
 
-/// Is this a directory of a cgroup v2 tree that can be killed?
+/// Whether `path` is a cgroup v2 directory that supports `cgroup.kill`.
 pub fn is_group(path: &Path) -> bool {
     path.join("cgroup.kill").exists()
 }
 
-/// This process's own group, as a directory.
+/// The directory of this process's own group.
 fn own_group() -> Option<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;

@@ -1,10 +1,11 @@
-//! The clocks: `CLOCK_BOOTTIME` for every deadline, wall time for people only.
+//! Clocks: `CLOCK_BOOTTIME` for all deadlines, and wall time for display.
 //!
-//! Boot time goes on while the machine is suspended, which is why the lease uses it and neither
-//! `Instant` (stops) nor wall time (jumps). Values of two boots must never be compared: `boot_id`
-//! tells them apart.
+//! The lease uses boot time because it advances while the machine is suspended, unlike `Instant`,
+//! and does not jump, unlike wall time. Readings from different boots must never be compared;
+//! `boot_id` distinguishes them.
 //!
-//! They are read through the C library, as `Instant` is, so that a test can give a daemon a wrong clock.
+//! The clocks are read through the C library, like `Instant`, so that tests can inject a wrong
+//! clock.
 
 use std::io;
 use std::time::Duration;
@@ -21,22 +22,24 @@ pub fn boottime_ns() -> u64 {
     nanoseconds(boottime())
 }
 
-/// Wall time since 1970; for log lines and for noticing a pause the boot clock did not show.
+/// Wall time since the Unix epoch. Used in log lines and to detect a pause that the boot clock
+/// missed.
 pub fn realtime() -> Duration {
     read(ClockId::CLOCK_REALTIME)
 }
 
-/// The kernel's name for this boot.
+/// The kernel's id of the current boot.
 ///
 /// # Errors
-/// The kernel's file could not be read.
+///
+/// The id could not be read from `/proc`.
 pub fn boot_id() -> io::Result<String> {
     Ok(std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?
         .trim()
         .to_owned())
 }
 
-/// A duration in whole nanoseconds; 584 years fit.
+/// Converts a duration to nanoseconds, saturating at about 584 years.
 pub fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -47,7 +50,7 @@ pub fn wall_text() -> String {
 }
 
 fn read(clock: ClockId) -> Duration {
-    let time = clock_gettime(clock).expect("every Linux since 2.6.39 has this clock");
+    let time = clock_gettime(clock).expect("the clock exists since Linux 2.6.39");
     Duration::from(time)
 }
 

@@ -1,8 +1,8 @@
-//! A blocking client with a limit on every wait: for the lease thread, for starting a guard and for
-//! tests. No runtime, one request at a time.
+//! A blocking guard client with a timeout on every call, used by the lease thread, at guard startup
+//! and in tests. It needs no async runtime and sends one request at a time.
 //!
-//! After a time limit passed the connection is unusable (an answer may still be under way) and
-//! every further call fails; the caller connects again.
+//! After a timeout a late reply may still arrive, so every further call fails and the caller must
+//! reconnect.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -15,36 +15,36 @@ use crate::protocol::{
     RequestLine, Status, VERSION,
 };
 
-/// Largest line accepted from a guard: answers list processes and tools.
+/// The longest line accepted from a guard. Replies can list many processes and tools.
 const ANSWER_LIMIT: usize = 16 * LINE_LIMIT;
 
-/// Why a call brought nothing.
+/// Why a call to the guard failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nobody listens, or the socket may not be used.
+    /// No guard is listening, or access to the socket is denied.
     #[error("could not connect to the guard")]
     Connect(#[source] io::Error),
-    /// The connection broke; what became of the request is not known.
-    #[error("could not talk to the guard")]
+    /// The connection failed. The request may or may not have been executed.
+    #[error("could not communicate with the guard")]
     Talk(#[source] io::Error),
-    /// No answer in time; what became of the request is not known.
+    /// No reply arrived in time. The request may or may not have been executed.
     #[error("the guard did not answer within {limit:?}")]
     TimedOut {
-        /// The limit given.
+        /// The timeout.
         limit: Duration,
     },
-    /// An earlier call failed: connect again.
+    /// An earlier call failed, so the caller must reconnect.
     #[error("the connection to the guard is broken")]
     Broken,
-    /// The guard did nothing, for this reason.
-    #[error("the guard refused")]
+    /// The guard rejected the request and changed nothing.
+    #[error("the guard refused the request")]
     Refused(#[source] Refusal),
-    /// The answer is not one to this question.
-    #[error("the guard answered something else: {0}")]
+    /// The reply does not match the request.
+    #[error("unexpected reply from the guard: {0}")]
     Unexpected(String),
 }
 
-/// One connection.
+/// A connection to the guard.
 #[derive(Debug)]
 pub struct GuardConnection {
     stream: UnixStream,
@@ -56,10 +56,11 @@ pub struct GuardConnection {
 }
 
 impl GuardConnection {
-    /// Connects; `limit` bounds each later call.
+    /// Connects to the guard. `limit` is the timeout of each later call.
     ///
     /// # Errors
-    /// Nobody listens.
+    ///
+    /// No guard is listening.
     pub fn connect(path: &Path, limit: Duration) -> Result<Self, Error> {
         let stream = UnixStream::connect(path).map_err(Error::Connect)?;
         Ok(Self {
@@ -72,10 +73,11 @@ impl GuardConnection {
         })
     }
 
-    /// Who the guard is; also checks the version.
+    /// Returns the guard's identity and capabilities, and checks the protocol version.
     ///
     /// # Errors
-    /// See `Error`.
+    ///
+    /// See [`Error`].
     pub fn hello(&mut self) -> Result<Hello, Error> {
         match self.call(Request::Hello { version: VERSION })? {
             Answer::Hello(hello) => Ok(*hello),
@@ -83,10 +85,11 @@ impl GuardConnection {
         }
     }
 
-    /// Sets or extends the deadline; answers the one in force.
+    /// Sets or extends the kill deadline and returns the deadline in effect.
     ///
     /// # Errors
-    /// See `Error`.
+    ///
+    /// See [`Error`].
     pub fn arm(&mut self, arm: Arm) -> Result<Arm, Error> {
         match self.call(Request::Arm(arm))? {
             Answer::Armed(armed) => Ok(armed),
@@ -94,10 +97,11 @@ impl GuardConnection {
         }
     }
 
-    /// Everything as it is now.
+    /// Returns the guard's current status.
     ///
     /// # Errors
-    /// See `Error`.
+    ///
+    /// See [`Error`].
     pub fn status(&mut self) -> Result<Status, Error> {
         match self.call(Request::Status)? {
             Answer::Status(status) => Ok(*status),
@@ -105,10 +109,11 @@ impl GuardConnection {
         }
     }
 
-    /// Kills everything and waits for the verification.
+    /// Kills all PostgreSQL processes and waits until that is verified.
     ///
     /// # Errors
-    /// See `Error`; after `TimedOut` the kill goes on.
+    ///
+    /// See [`Error`]. The kill continues after a timeout.
     pub fn kill(&mut self, reason: &str) -> Result<KillReport, Error> {
         match self.call(Request::Kill {
             reason: reason.to_owned(),
@@ -118,18 +123,19 @@ impl GuardConnection {
         }
     }
 
-    /// Any request.
+    /// Sends a request and waits for the reply.
     ///
     /// # Errors
-    /// See `Error`.
+    ///
+    /// See [`Error`].
     pub fn call(&mut self, request: Request) -> Result<Answer, Error> {
         if self.is_broken {
             return Err(Error::Broken);
         }
         let id = self.next_id;
         self.next_id += 1;
-        let end = clock::boottime() + self.limit;
-        let outcome = self.exchange(&RequestLine { id, request }, end);
+        let deadline = clock::boottime() + self.limit;
+        let outcome = self.exchange(&RequestLine { id, request }, deadline);
         self.is_broken = outcome.is_err();
         match outcome? {
             Outcome::Done(answer) => Ok(answer),
@@ -137,7 +143,8 @@ impl GuardConnection {
         }
     }
 
-    /// Events that came with answers since the last time (after `Request::Subscribe`).
+    /// Returns the events received along with replies since the last call. Requires
+    /// `Request::Subscribe`.
     pub fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
@@ -145,40 +152,42 @@ impl GuardConnection {
     /// Waits for the next event.
     ///
     /// # Errors
-    /// See `Error`.
+    ///
+    /// See [`Error`].
     pub fn next_event(&mut self, limit: Duration) -> Result<Event, Error> {
         if !self.events.is_empty() {
             return Ok(self.events.remove(0));
         }
         match self.read_line(clock::boottime() + limit)? {
             GuardLine::Event(event) => Ok(event),
-            GuardLine::Answer { .. } => Err(Error::Unexpected("an answer".to_owned())),
+            GuardLine::Answer { .. } => Err(Error::Unexpected("expected an event, received a reply".to_owned())),
         }
     }
 
-    fn exchange(&mut self, line: &RequestLine, end: Duration) -> Result<Outcome, Error> {
+    fn exchange(&mut self, line: &RequestLine, deadline: Duration) -> Result<Outcome, Error> {
         let mut text = serde_json::to_vec(line).map_err(|error| Error::Talk(error.into()))?;
         text.push(b'\n');
         self.stream
-            .set_write_timeout(Some(self.left(end)?))
+            .set_write_timeout(Some(self.left(deadline)?))
             .map_err(Error::Talk)?;
         self.stream
             .write_all(&text)
             .map_err(|error| self.failure(error))?;
         loop {
-            match self.read_line(end)? {
+            match self.read_line(deadline)? {
                 GuardLine::Answer { id, outcome } if id == Some(line.id) || id.is_none() => {
                     return Ok(outcome);
                 }
                 GuardLine::Answer { id, .. } => {
-                    return Err(Error::Unexpected(format!("to request {id:?}")));
+                    let id = id.unwrap_or_default();
+                    return Err(Error::Unexpected(format!("reply to another request ({id})")));
                 }
                 GuardLine::Event(event) => self.events.push(event),
             }
         }
     }
 
-    fn read_line(&mut self, end: Duration) -> Result<GuardLine, Error> {
+    fn read_line(&mut self, deadline: Duration) -> Result<GuardLine, Error> {
         loop {
             if let Some(length) = self.input.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.input.drain(..=length).collect();
@@ -186,10 +195,10 @@ impl GuardConnection {
                     .map_err(|error| Error::Unexpected(error.to_string()));
             }
             if self.input.len() > ANSWER_LIMIT {
-                return Err(Error::Unexpected("a line without end".to_owned()));
+                return Err(Error::Unexpected("the line is too long".to_owned()));
             }
             self.stream
-                .set_read_timeout(Some(self.left(end)?))
+                .set_read_timeout(Some(self.left(deadline)?))
                 .map_err(Error::Talk)?;
             let mut buffer = [0; 8 * 1024];
             match self.stream.read(&mut buffer) {
@@ -201,8 +210,8 @@ impl GuardConnection {
         }
     }
 
-    fn left(&self, end: Duration) -> Result<Duration, Error> {
-        match end.checked_sub(clock::boottime()) {
+    fn left(&self, deadline: Duration) -> Result<Duration, Error> {
+        match deadline.checked_sub(clock::boottime()) {
             Some(left) if !left.is_zero() => Ok(left),
             Some(_) | None => Err(Error::TimedOut { limit: self.limit }),
         }

@@ -1,9 +1,9 @@
-//! Killing every process of a PostgreSQL, and saying so only when it is true.
+//! Kills all processes of a PostgreSQL server and verifies that they are gone.
 //!
-//! Never the postmaster alone: a backend that is computing would go on and commit for as long as
-//! its query lasts (measured: 15 s and 68,000 commits). A kill is a sequence of strikes, each
-//! followed by a new look, until a look finds nobody; the guard serves its clients in between, so a
-//! process that cannot die (disk wait) makes the kill long but not the guard deaf.
+//! Killing only the postmaster is not enough: a busy backend keeps committing until its query ends
+//! (measured: 15 s and 68,000 commits). A kill repeats rounds of signalling and scanning until a
+//! scan finds no process. The guard serves clients between rounds, so a process in uninterruptible
+//! disk wait prolongs the kill without blocking the guard.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -15,49 +15,50 @@ use crate::processes::{self, Process};
 use crate::protocol::KillReport;
 use crate::server::ClientId;
 
-/// Looks after which a root that will not stop is killed although it is not yet seen stopped.
+/// After this many scans, a root process is killed even if it has not been seen stopped.
 const PATIENT_LOOKS: u32 = 20;
 
-/// How long a killed process may stay a zombie before it counts as gone. It harms nobody, but while
-/// it has its number a new postmaster takes it for the owner of `postmaster.pid` and refuses; ours
-/// are reaped at once, those of another parent when that gets to it, or never.
+/// How long a killed process may remain a zombie before it counts as gone. A zombie is harmless,
+/// but while its pid exists, a new postmaster takes it for the owner of `postmaster.pid` and
+/// refuses to start. The guard reaps its own children at once; another parent may do so late or
+/// never.
 const ZOMBIE_LIMIT_NS: u64 = 3_000_000_000;
 
-/// Niceness of a process of which only memory is left, which the kernel clears up. Judgement: a third of anybody's share of
-/// a busy machine; a server that starts again waits for it.
+/// The nice value of a process whose memory the kernel is still freeing. It gets a third of a
+/// normal CPU share on a busy machine, and no less, because a restarting server waits for it.
 const GIVES_WAY: i32 = 5;
 
-/// Why a kill began.
+/// The reason for a kill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// The lease's end came near.
+    /// The lease is about to expire.
     Deadline,
-    /// A client ordered it.
+    /// A client requested the kill.
     Ordered(String),
-    /// The postmaster ended by itself; its children must not outlive it.
+    /// The postmaster exited, and its children must not outlive it.
     PostmasterExited,
-    /// Found at the guard's start.
+    /// Processes of a previous guard were found at startup.
     LeftOver,
-    /// The guard ends.
+    /// The guard is shutting down.
     Ending,
-    /// Processes of our data directory that are not ours.
+    /// The data directory has PostgreSQL processes that the guard did not start.
     Foreign,
 }
 
 impl Cause {
-    /// For reports and log lines.
+    /// The reason as shown in reports and log lines.
     pub fn text(&self) -> String {
         match self {
             Self::Deadline => "deadline".to_owned(),
             Self::Ordered(reason) => format!("ordered: {reason}"),
             Self::PostmasterExited => "the postmaster exited".to_owned(),
             Self::LeftOver => "left over from an earlier guard".to_owned(),
-            Self::Ending => "the guard ends".to_owned(),
+            Self::Ending => "the guard is shutting down".to_owned(),
             Self::Foreign => "foreign processes in the data directory".to_owned(),
         }
     }
 
-    /// Whether the set's epoch is over because of it.
+    /// Whether this kill fences the set's epoch, so that it can never be armed again.
     pub fn burns(&self) -> bool {
         match self {
             Self::Deadline | Self::Ordered(_) | Self::Ending => true,
@@ -66,55 +67,56 @@ impl Cause {
     }
 }
 
-/// Whom a kill is for.
+/// The processes that a kill targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Our set and every PostgreSQL in our data directory.
+    /// The supervised process set and every other PostgreSQL process in the data directory.
     Everything,
-    /// Only those that are not ours.
+    /// Only the processes that the guard did not start.
     Foreign,
 }
 
-/// A kill under way.
+/// A kill in progress.
 #[derive(Debug)]
 pub struct Killing {
-    /// Why.
+    /// The reason for the kill.
     pub cause: Cause,
-    /// Whom.
+    /// The targeted processes.
     pub scope: Scope,
-    /// The set it is for.
+    /// The id of the targeted process set.
     pub set_id: Option<u64>,
-    /// When it began.
+    /// When the kill began.
     pub begin_ns: u64,
-    /// Clients (and their request ids) that wait for the verification.
+    /// The clients, with their request ids, that are waiting for the kill to be verified.
     pub waiting: Vec<(ClientId, u64)>,
     seen: BTreeSet<i32>,
-    /// Killed one by one, with their start times, until each is seen dead: a dying process leaves
-    /// its working directory, and so the census, a little before it is gone.
+    /// Individually killed processes and their start times, tracked until each is dead. An exiting
+    /// process leaves its working directory, and so the scan, shortly before it is gone.
     dying: BTreeMap<i32, u64>,
-    /// Roots known to be stopped before the present look began: they forked nothing since.
+    /// Root processes that were stopped before the current scan began, and so have not forked
+    /// since.
     stopped: HashSet<i32>,
-    /// Without a group: the PostgreSQL processes first, everybody else after.
+    /// Without a control group, PostgreSQL processes are killed first and all others afterwards.
     is_quick: bool,
     looks: u32,
     clean_looks: u32,
-    /// Whoever waits for it, and every subscriber, knows that it is done.
+    /// Whether completion was reported to the waiting clients and the subscribers.
     pub is_told: bool,
 }
 
-/// What a strike found.
+/// The result of a kill round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
-    /// Somebody, or not yet certain: look again at once.
+    /// Processes remain, or the result is uncertain: scan again immediately.
     LookAgain,
-    /// Somebody who needs a moment to die.
+    /// Signalled processes need time to exit.
     Dying,
-    /// Nobody, and that is certain.
+    /// It is verified that no process is left.
     Nobody,
 }
 
 impl Killing {
-    /// Strikes at once, before any look at `/proc`.
+    /// Starts a kill. The control group is killed immediately, before `/proc` is scanned.
     pub fn begin(
         cause: Cause,
         scope: Scope,
@@ -140,7 +142,7 @@ impl Killing {
         killing
     }
 
-    /// More is to be killed than was at first.
+    /// Extends the kill to a wider scope.
     pub fn widen(&mut self, scope: Scope, set_id: Option<u64>, groups: Option<&Groups>) {
         if scope == Scope::Everything && self.scope == Scope::Foreign {
             self.scope = scope;
@@ -152,14 +154,16 @@ impl Killing {
         }
     }
 
-    /// SIGKILL to the whole group; again and again, in case somebody entered it meanwhile.
+    /// Sends SIGKILL to the whole control group. Called repeatedly, in case a process has joined it
+    /// since.
     pub fn strike_group(&mut self, groups: Option<&Groups>) {
         let (Some(groups), Scope::Everything) = (groups, self.scope) else {
             return;
         };
         let list = groups.postgres.processes().unwrap_or_default();
-        // One by one first: a signal waits for no lock. On a busy host a kill by the group alone was
-        // seen to take over a second; that it waits for a lock of all control groups is a guess.
+        // Signal each process first, because a signal waits for no lock. On a busy host
+        // `cgroup.kill` alone can take over a second, presumably waiting for the global cgroup
+        // lock.
         list.iter().for_each(|pid| processes::strike(*pid));
         let killed = groups.postgres.kill();
         list.iter().for_each(|pid| processes::hasten(*pid));
@@ -169,20 +173,21 @@ impl Killing {
         }
     }
 
-    /// Whether the next look need only be at the PostgreSQL processes.
+    /// Whether the next scan only needs to cover PostgreSQL processes.
     pub fn is_quick(&self) -> bool {
         self.is_quick
     }
 
-    /// The group still has somebody in it who was killed: a look at the whole machine can wait, and
-    /// must, because the dying need the processor.
+    /// Whether killed processes remain in the control group. A full scan must then wait, because
+    /// they need the CPU to exit.
     pub fn is_group_dying(&self, groups: Option<&Groups>) -> bool {
         self.scope == Scope::Everything
             && self.looks > 0
             && groups.is_some_and(|groups| matches!(groups.postgres.is_empty(), Ok(false)))
     }
 
-    /// While the group is dying: only whoever is new in it. The dying need the processor.
+    /// Kills the control group again only if it has new processes, leaving the CPU to those that
+    /// are exiting.
     pub fn strike_newcomers(&mut self, groups: Option<&Groups>) {
         let list = groups.and_then(|groups| groups.postgres.processes().ok());
         if list.is_some_and(|list| list.iter().any(|pid| !self.seen.contains(pid))) {
@@ -190,8 +195,8 @@ impl Killing {
         }
     }
 
-    /// Nobody of the group, and nobody else that was found, will ever run a program again: no write can be
-    /// acknowledged. The kernel may still take their memory apart.
+    /// Whether no process in the control group, and no other process found, can run user code
+    /// again, so no write can be acknowledged. The kernel may still be freeing their memory.
     pub fn is_harmless(&self, groups: Option<&Groups>) -> bool {
         let list = groups.and_then(|groups| groups.postgres.processes().ok());
         self.looks > 0
@@ -199,26 +204,26 @@ impl Killing {
             && self.dying.keys().copied().all(processes::has_ended)
     }
 
-    /// What is left of them gives way to everybody who is at work.
+    /// Lowers the priority of the exiting processes in favor of running ones.
     pub fn relent(&self) {
-        let left = self
+        let remaining = self
             .seen
             .iter()
             .filter(|pid| processes::read(**pid).is_some());
-        left.for_each(|pid| processes::prefer(*pid, GIVES_WAY));
+        remaining.for_each(|pid| processes::prefer(*pid, GIVES_WAY));
     }
 
-    /// Strikes at everybody the census found.
-    pub fn strike(&mut self, census: &Census, groups: Option<&Groups>) -> Found {
+    /// Runs one kill round on the processes that the scan found.
+    pub fn strike(&mut self, scan: &Census, groups: Option<&Groups>) -> Found {
         self.looks += 1;
         let targets: Vec<&Process> = match self.scope {
-            Scope::Everything => census
+            Scope::Everything => scan
                 .own
                 .iter()
-                .chain(&census.foreign)
-                .chain(&census.of_tools)
+                .chain(&scan.foreign)
+                .chain(&scan.of_tools)
                 .collect(),
-            Scope::Foreign => census.foreign.iter().collect(),
+            Scope::Foreign => scan.foreign.iter().collect(),
         };
         if targets.is_empty() {
             return self.note_nobody(groups);
@@ -235,8 +240,8 @@ impl Killing {
         if groups.is_none() {
             return self.stop_then_kill(&targets);
         }
-        let is_member = |process: &Process| census.own.iter().any(|own| own.pid == process.pid);
-        let others: Vec<&Process> = targets.into_iter().filter(|it| !is_member(it)).collect();
+        let is_member = |process: &Process| scan.own.iter().any(|own| own.pid == process.pid);
+        let others: Vec<&Process> = targets.into_iter().filter(|process| !is_member(process)).collect();
         match others.is_empty() {
             true => Found::Dying,
             false => self.stop_then_kill(&others),
@@ -263,7 +268,7 @@ impl Killing {
         }
         self.clean_looks += 1;
         let Some(groups) = groups else {
-            // One look can miss a child forked while the list was made.
+            // A single scan can miss a child that was forked while it ran.
             return if self.clean_looks > 1 {
                 Found::Nobody
             } else {
@@ -279,29 +284,29 @@ impl Killing {
         }
     }
 
-    /// Stops the roots (a postmaster, and orphans) so that they fork no more; looks again; then
-    /// kills all below them and the roots. A root is killed only in a look that began after it had
-    /// stopped: that look saw all of its children.
+    /// Stops the root processes (the postmaster and orphans) so that they cannot fork, and kills
+    /// their descendants. A root is killed only after a scan that began when it was already
+    /// stopped, because only such a scan saw all its children.
     fn stop_then_kill(&mut self, targets: &[&Process]) -> Found {
         let pids: HashSet<i32> = targets.iter().map(|process| process.pid).collect();
-        let (below, roots): (Vec<&Process>, Vec<&Process>) = targets
+        let (descendants, roots): (Vec<&Process>, Vec<&Process>) = targets
             .iter()
             .copied()
             .partition(|process| pids.contains(&process.parent));
-        below.iter().for_each(|process| process.kill());
-        let mut found = Found::Dying;
+        descendants.iter().for_each(|process| process.kill());
+        let mut progress = Found::Dying;
         for root in roots {
             if self.stopped.contains(&root.pid) || self.looks > PATIENT_LOOKS {
                 root.kill();
                 continue;
             }
             root.stop();
-            if processes::read(root.pid).is_some_and(|now| now.is_stopped()) {
+            if processes::read(root.pid).is_some_and(|current| current.is_stopped()) {
                 self.stopped.insert(root.pid);
-                found = Found::LookAgain;
+                progress = Found::LookAgain;
             }
         }
-        found
+        progress
     }
 
     /// The report of a verified kill.
@@ -345,7 +350,7 @@ mod tests {
             None,
         );
         killing.strike(&Census::default(), None);
-        // Ends a survivor with another signal.
+        // If the child survived, it exits with a different signal.
         for signal in [Signal::TERM, Signal::CONT] {
             kill_process(Pid::from_child(&child), signal).unwrap();
         }

@@ -1,12 +1,12 @@
-//! The guard: parent of the postmaster and dead-man's switch.
+//! The guard: the postmaster's parent process, which kills PostgreSQL before its lease expires.
 //!
-//! The binary is one process with one thread and one poll loop. The library half is what the daemon
-//! shares with it: the messages (`protocol`), the lease's clock (`clock`), the account PostgreSQL
-//! runs as (`privileges`) and the one module with `unsafe` (`sys`). Everything else is public only
-//! so that the binary and its tests can reach it.
+//! The binary is a single-threaded process with one poll loop. The daemon uses part of this
+//! library: the messages (`protocol`), the lease clock (`clock`), the PostgreSQL account
+//! (`privileges`) and the only module with `unsafe` code (`sys`). The other modules are public only
+//! for the binary and its tests.
 //!
-//! The surprise: nothing on the way from "deadline passed" to "killed" opens a file on a disk,
-//! writes a log line or allocates more than a list of process ids.
+//! Between the deadline and the kill, the guard must not open a file on disk, write a log line or
+//! allocate more than a list of pids.
 
 pub mod arguments;
 pub mod census;

@@ -1,14 +1,14 @@
-//! The guard's log: one plain line on stderr, with both clocks.
+//! The guard's log: plain lines on stderr, with wall time and boot time.
 //!
-//! stderr is a file, so a line never waits for a reader. Even so nothing is logged between the
-//! deadline and the kill: a file may be on a disk that hangs.
+//! stderr is a file, so a write never waits for a reader. Its disk can still hang, so nothing is
+//! logged between the deadline and the kill.
 
 use std::fmt::Arguments;
 use std::io::Write;
 
 use crate::clock;
 
-/// Writes one line; a failure to write is ignored because there is nowhere left to say it.
+/// Writes one log line. A write error is ignored, because there is nowhere to report it.
 pub fn line(text: Arguments<'_>) {
     let now = clock::boottime();
     let written = format!(

@@ -1,6 +1,6 @@
-//! The guard's binary: arguments, start, serve, end.
+//! The `clusterd-guard` binary.
 //!
-//! Exit codes: 0 ended by SIGTERM with nobody left, 1 could not start, 2 bad arguments.
+//! Exit codes: 0 after SIGTERM with no child left, 1 if startup failed, 2 for invalid arguments.
 
 use std::error::Error as _;
 use std::process::ExitCode;
@@ -30,14 +30,14 @@ fn main() -> ExitCode {
         Err(error) => {
             let cause = error
                 .source()
-                .map(|it| format!(": {it}"))
+                .map(|source| format!(": {source}"))
                 .unwrap_or_default();
-            log_line!("could not start: {error}{cause}");
+            log_line!("could not start the guard: {error}{cause}");
             return ExitCode::FAILURE;
         }
     };
     startup::notify_ready();
-    log_line!("serving");
+    log_line!("the guard is ready to accept connections");
     guard.run(server);
     guard.close();
     ExitCode::SUCCESS

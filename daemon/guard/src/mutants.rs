@@ -1,67 +1,70 @@
-//! Safety rules that tests switch off, one at a time, to see that they notice: `cargo xtask mutants`. One
-//! list for guard and daemon; rules of the core are broken in its simulation instead.
+//! Safety mechanisms that `cargo xtask mutants` disables one at a time, to check that the tests
+//! notice.
 //!
-//! Without the feature `mutants` every question here is the constant `false`, and the compiler leaves out
-//! what hangs on it. With it a release cannot be built.
+//! The list covers the guard and the daemon; the core's mechanisms are mutated in its simulation.
+//! Without the `mutants` feature, every check is the constant `false` and the mutated code is
+//! compiled out. With the feature, a release build fails.
 
 #[cfg(all(feature = "mutants", not(debug_assertions)))]
-compile_error!("the feature `mutants` switches safety rules off: no release can have it");
+compile_error!("the `mutants` feature disables safety mechanisms and cannot be used in a release build");
 
-/// A rule that is off, by what is done wrong then.
+/// A disabled safety mechanism, named after the resulting misbehavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// The guard lets a deadline pass and kills nobody.
+    /// The guard does not kill PostgreSQL at the deadline.
     GuardNeverKills,
-    /// A postmaster is gone, and what it has left behind goes on.
+    /// The postmaster's children keep running after it exits.
     PostmasterOnly,
-    /// The kernel is not asked to end PostgreSQL with its guard.
+    /// PostgreSQL gets no parent-death signal when the guard dies.
     NoDeathSignal,
-    /// A leader confirms renewals without asking anybody.
+    /// The leader confirms lease renewals without a Raft quorum.
     RenewsWithoutQuorum,
-    /// A leader that starts anew in its old term is ready before it has written anything.
+    /// A leader that restarts in its old term is ready before it has committed an entry.
     ReadyWithoutAnEntry,
-    /// Votes and log entries are answered for before they are on disk.
+    /// Votes and log entries are acknowledged before they are flushed to disk.
     VotesWithoutSync,
-    /// Promises and used epochs are answered for before they are on disk.
+    /// `min_epoch` and consumed grants take effect before they are flushed to disk.
     PromisesWithoutSync,
-    /// A Raft store that was put back to an older state goes on as if nothing had happened.
+    /// A Raft store that was rolled back to an older state keeps participating.
     StorePutBackGoesOn,
-    /// The health paths go by what PostgreSQL is, without asking for the lease.
+    /// Health checks use only PostgreSQL's role and ignore the lease.
     ServesByRole,
-    /// A server that is no primary yet would wait for nobody when it becomes one.
+    /// A standby has an empty `synchronous_standby_names`, so commits would not wait after its
+    /// promotion.
     EmptyAtRest,
-    /// Nothing keeps the data directory of a running primary from being started as another one.
+    /// `standby.signal` is not recreated under a running primary, so it could be restarted as a
+    /// primary.
     SignalNotPutBack,
-    /// PostgreSQL recovers from a crash by itself, and goes on in the same epoch.
+    /// PostgreSQL restarts by itself after a crash and continues in the same epoch.
     RestartsByItself,
-    /// A promotion takes whatever timeline PostgreSQL picks.
+    /// A promotion uses the timeline that PostgreSQL picks instead of the allocated one.
     TimelineNotChosen,
-    /// Nothing says that a rewind was begun.
+    /// No marker is written before a rewind.
     RewindWithoutMarker,
-    /// A server that no Grant made primary archives like one.
+    /// A server that was promoted without a grant archives WAL.
     ArchivesWithoutEpoch,
-    /// A seal is reported while WAL is still being received and confirmed.
+    /// A seal is reported while WAL is still being received and acknowledged.
     SealsWithReceiver,
-    /// The end of WAL is whatever a restarted standby has read so far.
+    /// A restarted standby reports its current replay position as the end of WAL.
     EndNotProven,
-    /// A standby that left the primary's line is attached as it is.
+    /// A diverged standby follows the primary without a rewind.
     FollowsBeforeProof,
-    /// A primary whose standbys do not answer stops waiting for them without asking the group.
+    /// A primary stops waiting for unresponsive standbys without committing that through Raft.
     DegradesAlone,
 }
 
-/// The wrong value if this rule is off, else the right one.
+/// Returns `wrong` if the mutant is active, and `right` otherwise.
 pub fn instead<T>(mutant: Mutant, wrong: T, right: T) -> T {
     if is_on(mutant) { wrong } else { right }
 }
 
-/// Whether this rule is off.
+/// Whether the mutant is active.
 #[cfg(not(feature = "mutants"))]
 pub const fn is_on(_: Mutant) -> bool {
     false
 }
 
-/// What a guard that is started with an empty environment is told: nothing.
+/// The environment variable to pass to a guard. There is none without the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
 pub const fn handed_on() -> Option<(&'static str, &'static str)> {
     None
@@ -72,18 +75,18 @@ pub use chosen::{handed_on, is_on};
 
 #[cfg(feature = "mutants")]
 mod chosen {
-    //! Which rule is off, as the environment said when it was first asked.
+    //! The active mutant, read from the environment on first use.
 
     use std::sync::{LazyLock, Once};
 
     use super::Mutant;
 
-    /// Names the rule, as it is written in the list.
+    /// The variable that holds the name of a [`Mutant`] variant.
     const VARIABLE: &str = "CLUSTERD_MUTANT";
 
     static CHOSEN: LazyLock<String> = LazyLock::new(|| std::env::var(VARIABLE).unwrap_or_default());
 
-    /// Whether this rule is off. Tells once that it was asked for.
+    /// Whether the mutant is active. Logs the first time that it takes effect.
     pub fn is_on(mutant: Mutant) -> bool {
         static TOLD: Once = Once::new();
         let is_on = *CHOSEN == format!("{mutant:?}");
@@ -95,7 +98,7 @@ mod chosen {
         is_on
     }
 
-    /// For the environment of a guard, which is otherwise empty.
+    /// The variable to pass to a guard, whose environment is otherwise empty.
     pub fn handed_on() -> Option<(&'static str, &'static str)> {
         Some((VARIABLE, CHOSEN.as_str()))
     }

@@ -1,53 +1,54 @@
-//! The account PostgreSQL runs as, and how the daemon becomes it.
+//! The account that PostgreSQL runs as, and how the daemon drops privileges to it.
 //!
-//! The daemon keeps root as its *saved* user id, so that `sys::regain_root` can start a guard that
-//! is root again. It is not a defence against code running inside the daemon; it keeps files,
-//! sockets and mistakes those of the configured user.
+//! The daemon keeps root as its *saved* user id, so that `sys::regain_root` can start a guard as
+//! root. This does not defend against code running inside the daemon. It ensures that files and
+//! sockets belong to the configured user, and limits the effect of mistakes.
 
 use std::ffi::CString;
 
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgroups, setresgid, setresuid};
 
-/// Niceness of the daemon, and of what it waits for. Judgement: renewals must not wait behind a busy database or a
-/// backup; far from real time, because the daemon has a runtime and a storage engine in it.
+/// The nice value of the daemon and of the processes that it waits for. Lease renewals must not
+/// queue behind a busy database or a backup. Real-time priority is unsuitable, because the daemon
+/// contains an async runtime and a storage engine.
 pub const NICE: i32 = -10;
 
-/// A user of this system with all of its groups, looked up once.
+/// A system user with all its groups, looked up once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Account {
-    /// Name as given.
+    /// The user name.
     pub name: String,
     /// User id.
     pub uid: Uid,
     /// Primary group.
     pub gid: Gid,
-    /// Every group, the primary one included.
+    /// All groups, including the primary group.
     pub groups: Vec<Gid>,
 }
 
 /// Why an account could not be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The system does not know the name.
+    /// The user does not exist.
     #[error("there is no user named {name}")]
     Unknown {
-        /// The name asked for.
+        /// The user name.
         name: String,
     },
-    /// The system's user data could not be read.
+    /// The user database could not be read.
     #[error("could not look up user {name}")]
     Lookup {
-        /// The name asked for.
+        /// The user name.
         name: String,
-        /// What the system said.
+        /// The underlying error.
         source: nix::Error,
     },
-    /// The kernel refused the change.
+    /// The process could not switch to the user.
     #[error("could not become user {name}")]
     Change {
-        /// The account wanted.
+        /// The user name.
         name: String,
-        /// What the kernel said.
+        /// The underlying error.
         source: nix::Error,
     },
 }
@@ -111,10 +112,12 @@ impl Account {
     }
 }
 
-/// Makes all threads of this process run as `account`, root kept as the saved user id.
+/// Switches all threads of this process to `account`, keeping root as the saved user id.
 ///
 /// # Errors
-/// The kernel refused; some of the three changes may then have happened, so the caller must end.
+///
+/// One of the three system calls failed. Earlier ones may have taken effect, so the caller must
+/// exit.
 pub fn drop_to(account: &Account) -> Result<(), Error> {
     let change = |source| Error::Change {
         name: account.name.clone(),

@@ -1,32 +1,32 @@
-//! The rules of deadlines: which epoch a set belongs to, which way its deadline may move, and
-//! which epochs are over for good. No processes, no clock: `now` is an argument.
+//! Deadline rules for a process set, as pure logic. The caller passes in the current time.
 //!
-//! DESIGN section 6: the guard takes deadlines only for the epoch of its process set and only
-//! forwards; once it began to kill, that epoch is burnt.
+//! The guard accepts deadlines only for the set's epoch, and only moves them forward. Once it has
+//! started a kill, the epoch is fenced and can never be armed again. See
+//! `docs/internals/design.md`, section 6.
 
 use crate::protocol::{Arm, ProcessId, Refusal, RefusalCode, SetStatus};
 
-/// A deadline further away than this is a mistake in the caller's arithmetic (one hour; the longest
-/// lease anybody may configure is far below).
+/// A deadline more than an hour away indicates an arithmetic error in the caller. The longest
+/// configurable lease is far shorter.
 const FARTHEST_DEADLINE_NS: u64 = 3_600_000_000_000;
 
-/// One postmaster and everything it started.
+/// One postmaster and all its descendants.
 #[derive(Debug, Clone)]
 pub struct ProcessSet {
-    /// Fresh for each start.
+    /// A new id for each start.
     pub id: u64,
-    /// None once it ended.
+    /// The postmaster, or `None` after it has exited.
     pub postmaster: Option<ProcessId>,
-    /// When it was started.
+    /// When the postmaster was started.
     pub started_ns: u64,
-    /// None for a standby.
+    /// The epoch and deadline, or `None` for a standby.
     pub armed: Option<Arm>,
-    /// Killed: nobody of it can run a program any more.
+    /// Whether the set was killed, so that none of its processes can run user code again.
     pub is_spent: bool,
 }
 
 impl ProcessSet {
-    /// For clients.
+    /// The status reported to clients.
     pub fn status(&self) -> SetStatus {
         SetStatus {
             set_id: self.id,
@@ -43,17 +43,17 @@ impl ProcessSet {
     }
 }
 
-/// Epochs that are over; lives as long as the guard.
+/// The epochs that can never be armed again. This lasts for the lifetime of the guard process.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Burnt(Option<u64>);
 
 impl Burnt {
-    /// The highest epoch that is over.
+    /// The highest fenced epoch.
     pub fn highest(self) -> Option<u64> {
         self.0
     }
 
-    /// Ends an epoch and every older one.
+    /// Fences an epoch and all older ones.
     pub fn burn(&mut self, epoch: u64) {
         self.0 = Some(self.0.map_or(epoch, |highest| highest.max(epoch)));
     }
@@ -63,47 +63,48 @@ impl Burnt {
     }
 }
 
-/// Applies `Arm`; answers the deadline now in force.
+/// Applies an `Arm` request and returns the deadline in effect.
 ///
 /// # Errors
-/// The epoch is burnt or not the set's, or the deadline makes no sense; nothing changed then.
-pub fn arm(set: &mut ProcessSet, burnt: Burnt, wanted: Arm, now_ns: u64) -> Result<Arm, Refusal> {
+///
+/// The epoch is fenced or is not the set's, or the deadline is invalid. The set is then unchanged.
+pub fn arm(set: &mut ProcessSet, fenced: Burnt, requested: Arm, now_ns: u64) -> Result<Arm, Refusal> {
     let refuse = |code, message| Err(Refusal { code, message });
-    if burnt.covers(wanted.epoch) {
+    if fenced.covers(requested.epoch) {
         let message = format!(
-            "epoch {} is over: epochs up to {} were killed",
-            wanted.epoch,
-            burnt.highest().unwrap_or(wanted.epoch)
+            "epoch {} is fenced: the guard has ended all epochs up to {}",
+            requested.epoch,
+            fenced.highest().unwrap_or(requested.epoch)
         );
         return refuse(RefusalCode::EpochBurnt, message);
     }
     if let Some(current) = set.armed
-        && current.epoch != wanted.epoch
+        && current.epoch != requested.epoch
     {
         let message = format!(
-            "the set is bound to epoch {}, not {}",
-            current.epoch, wanted.epoch
+            "the process set is bound to epoch {}, not {}",
+            current.epoch, requested.epoch
         );
         return refuse(RefusalCode::WrongEpoch, message);
     }
-    if wanted.kill_at_ns > wanted.valid_until_ns {
-        let message = "the kill would come after the end of the lease".to_owned();
+    if requested.kill_at_ns > requested.valid_until_ns {
+        let message = "the kill deadline is after the lease expiry".to_owned();
         return refuse(RefusalCode::BadDeadline, message);
     }
-    if wanted.kill_at_ns > now_ns.saturating_add(FARTHEST_DEADLINE_NS) {
+    if requested.kill_at_ns > now_ns.saturating_add(FARTHEST_DEADLINE_NS) {
         let message = "the deadline is more than an hour away".to_owned();
         return refuse(RefusalCode::BadDeadline, message);
     }
     match set.armed {
-        // Older or equal: the caller learns what is in force.
-        Some(current) if wanted.kill_at_ns <= current.kill_at_ns => Ok(current),
-        Some(_) | None if wanted.kill_at_ns <= now_ns => refuse(
+        // The deadline never moves back, so return the one in effect.
+        Some(current) if requested.kill_at_ns <= current.kill_at_ns => Ok(current),
+        Some(_) | None if requested.kill_at_ns <= now_ns => refuse(
             RefusalCode::BadDeadline,
             "the deadline has already passed".to_owned(),
         ),
         Some(_) | None => {
-            set.armed = Some(wanted);
-            Ok(wanted)
+            set.armed = Some(requested);
+            Ok(requested)
         }
     }
 }
@@ -141,7 +142,7 @@ mod tests {
         );
         for other in [2, 4] {
             let refusal = arm(&mut set, Burnt::default(), wanted(other, 200), 50);
-            assert_eq!(refusal.map_err(|it| it.code), Err(RefusalCode::WrongEpoch));
+            assert_eq!(refusal.map_err(|refusal| refusal.code), Err(RefusalCode::WrongEpoch));
         }
         assert_eq!(set.kill_at_ns(), Some(100));
     }
@@ -149,22 +150,22 @@ mod tests {
     #[test]
     fn a_deadline_moves_only_forwards() {
         let mut set = standby();
-        let burnt = Burnt::default();
-        assert_eq!(arm(&mut set, burnt, wanted(3, 100), 50), Ok(wanted(3, 100)));
-        assert_eq!(arm(&mut set, burnt, wanted(3, 90), 50), Ok(wanted(3, 100)));
-        assert_eq!(arm(&mut set, burnt, wanted(3, 120), 50), Ok(wanted(3, 120)));
+        let fenced = Burnt::default();
+        assert_eq!(arm(&mut set, fenced, wanted(3, 100), 50), Ok(wanted(3, 100)));
+        assert_eq!(arm(&mut set, fenced, wanted(3, 90), 50), Ok(wanted(3, 100)));
+        assert_eq!(arm(&mut set, fenced, wanted(3, 120), 50), Ok(wanted(3, 120)));
     }
 
     #[test]
     fn a_burnt_epoch_and_every_older_one_is_refused_for_every_set() {
-        let mut burnt = Burnt::default();
-        burnt.burn(5);
-        burnt.burn(4);
+        let mut fenced = Burnt::default();
+        fenced.burn(5);
+        fenced.burn(4);
         for epoch in [4, 5] {
-            let refusal = arm(&mut standby(), burnt, wanted(epoch, 100), 50);
-            assert_eq!(refusal.map_err(|it| it.code), Err(RefusalCode::EpochBurnt));
+            let refusal = arm(&mut standby(), fenced, wanted(epoch, 100), 50);
+            assert_eq!(refusal.map_err(|refusal| refusal.code), Err(RefusalCode::EpochBurnt));
         }
-        assert!(arm(&mut standby(), burnt, wanted(6, 100), 50).is_ok());
+        assert!(arm(&mut standby(), fenced, wanted(6, 100), 50).is_ok());
     }
 
     #[test]
@@ -177,9 +178,9 @@ mod tests {
             kill_at_ns: 100,
         };
         let far = wanted(1, 50 + FARTHEST_DEADLINE_NS + 1);
-        for senseless in [late, far, wanted(1, 50), wanted(1, 49)] {
-            let refusal = arm(&mut set, Burnt::default(), senseless, 50);
-            assert_eq!(refusal.map_err(|it| it.code), Err(RefusalCode::BadDeadline));
+        for invalid in [late, far, wanted(1, 50), wanted(1, 49)] {
+            let refusal = arm(&mut set, Burnt::default(), invalid, 50);
+            assert_eq!(refusal.map_err(|refusal| refusal.code), Err(RefusalCode::BadDeadline));
         }
         assert_eq!(set.armed, None);
     }

@@ -1,9 +1,8 @@
-//! What `/proc` says: which processes there are, whose children, and in which directory.
+//! Reads processes, their parents and their working directories from `/proc`.
 //!
-//! A PostgreSQL is found by the *device and inode* of its working directory, never by a path or a
-//! pid file: a path can be renamed under it and a pid file lies [hazards H2]. The lookup asks the
-//! kernel for what it has in memory (`STATX_DONT_SYNC`), so that a directory on a dead network
-//! disk cannot stop the guard.
+//! A PostgreSQL process is identified by the *device and inode* of its working directory, because a
+//! path can be renamed and a pid file can be stale. The lookup uses only cached attributes
+//! (`STATX_DONT_SYNC`), so an unresponsive network file system cannot block the guard.
 
 use std::collections::HashMap;
 use std::fs;
@@ -15,30 +14,31 @@ use rustix::process::{
     Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal, setpriority_process,
 };
 
-/// One directory, by device and inode.
+/// Identifies a directory by device and inode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// Device.
+    /// The device number.
     pub dev: u64,
-    /// Inode.
+    /// The inode number.
     pub ino: u64,
 }
 
 impl Identity {
-    /// Of what the path leads to now.
+    /// Identifies the directory that `path` currently resolves to.
     ///
     /// # Errors
-    /// There is nothing, or it may not be seen.
+    ///
+    /// The path does not exist or is not accessible.
     pub fn of(path: &Path) -> io::Result<Self> {
-        let facts = statx(
+        let stat = statx(
             CWD,
             path,
             AtFlags::STATX_DONT_SYNC,
             StatxFlags::INO | StatxFlags::TYPE,
         )?;
         Ok(Self {
-            dev: makedev(facts.stx_dev_major, facts.stx_dev_minor),
-            ino: facts.stx_ino,
+            dev: makedev(stat.stx_dev_major, stat.stx_dev_minor),
+            ino: stat.stx_ino,
         })
     }
 }
@@ -46,33 +46,34 @@ impl Identity {
 /// One process that is not a zombie.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Process {
-    /// Process number.
+    /// The process id.
     pub pid: i32,
-    /// Its parent.
+    /// The parent's process id.
     pub parent: i32,
-    /// Its session.
+    /// The session id.
     pub session: i32,
-    /// `/proc/PID/stat` field 22; with the pid it names a process for good.
+    /// Field 22 of `/proc/PID/stat`. Together with the pid it identifies a process uniquely.
     pub start_time: u64,
-    /// The kernel's letter for its state.
+    /// The state character from `/proc/PID/stat`.
     pub state: char,
-    /// Its working directory is one of those asked for and it runs PostgreSQL's server.
+    /// Whether this is a PostgreSQL server process whose working directory is one of the scanned
+    /// ones.
     pub is_ours_by_directory: bool,
 }
 
 impl Process {
-    /// SIGKILL, to this process and no later one with its number.
+    /// Sends SIGKILL to this process, and never to a later one that reuses its pid.
     pub fn kill(&self) {
         self.send(Signal::KILL);
         hasten(self.pid);
     }
 
-    /// SIGSTOP, to this process and no later one with its number.
+    /// Sends SIGSTOP to this process, and never to a later one that reuses its pid.
     pub fn stop(&self) {
         self.send(Signal::STOP);
     }
 
-    /// It has stopped and can fork no more.
+    /// Whether the process is stopped, and so cannot fork.
     pub fn is_stopped(&self) -> bool {
         matches!(self.state, 'T' | 't')
     }
@@ -81,46 +82,48 @@ impl Process {
         let Some(pid) = Pid::from_raw(self.pid) else {
             return;
         };
-        // The descriptor first, the comparison second: from then on the number cannot be reused.
+        // Open the pidfd before comparing start times, so that pid reuse cannot redirect the
+        // signal.
         let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else {
             return;
         };
         if start_time(self.pid) == Some(self.start_time) {
-            // It may be gone already; the next look tells.
+            // The process may already be gone. The next scan will show that.
             let _ = pidfd_send_signal(handle, signal);
         }
     }
 }
 
-/// SIGKILL to one process of our own control group. One that is gone is what was wanted.
+/// Sends SIGKILL to a process in the guard's control group. A process that is already gone is
+/// ignored.
 pub fn strike(pid: i32) {
     if let Some(pid) = Pid::from_raw(pid) {
         let _ = kill_process(pid, Signal::KILL);
     }
 }
 
-/// Lets a killed process have the processor first: it runs no program any more, but on a busy
-/// machine its end could otherwise be verified only when it is its turn. A wish: never an error.
+/// Gives a killed process the highest priority, so that its exit can be verified promptly on a busy
+/// machine. Best effort.
 pub fn hasten(pid: i32) {
     prefer(pid, -20);
 }
 
-/// Sets a process's niceness. A wish: never an error.
+/// Sets a process's nice value. Best effort.
 pub fn prefer(pid: i32, niceness: i32) {
     if let Some(pid) = Pid::from_raw(pid) {
         let _ = setpriority_process(Some(pid), niceness);
     }
 }
 
-/// Reads one process; none if it is gone or a zombie.
+/// Reads one process. Returns `None` if it is gone or a zombie.
 pub fn read(pid: i32) -> Option<Process> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let process = parse_stat(&text)?;
     (!matches!(process.state, 'Z' | 'X')).then_some(process)
 }
 
-/// Whether it can never run a program again: it is gone, or so far into its end that the kernel only clears up after
-/// it. Where much memory was shared that takes long (measured: 24 ms for 128 MB).
+/// Whether the process can never run user code again: it is gone, or the kernel is only cleaning up
+/// after it. Cleanup is slow with much shared memory (measured: 24 ms for 128 MB).
 pub fn has_ended(pid: i32) -> bool {
     let text = fs::read_to_string(format!("/proc/{pid}/stat"));
     text.ok()
@@ -136,16 +139,18 @@ pub fn start_time(pid: i32) -> Option<u64> {
 /// How much of `/proc` to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
-    /// Only processes that work in one of the directories.
+    /// Only processes whose working directory is one of the given directories.
     InDirectories,
     /// Every process, with its parent.
     All,
 }
 
-/// Every process of this machine, or those of PostgreSQL in the given directories.
+/// Lists all processes, or only the PostgreSQL processes in `directories`. Processes that exit
+/// during the scan are omitted.
 ///
 /// # Errors
-/// `/proc` could not be listed. A process that ends meanwhile is simply not in the list.
+///
+/// `/proc` could not be listed.
 pub fn scan(directories: &[Identity], depth: Depth) -> io::Result<Vec<Process>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
@@ -173,7 +178,7 @@ fn works_in(pid: i32, directories: &[Identity]) -> bool {
             .is_ok_and(|identity| directories.contains(&identity))
 }
 
-/// By the executable's name; by the command's if the executable may not be seen.
+/// Checks the executable's name, or the command name if the executable is not accessible.
 fn runs_postgres(pid: i32) -> bool {
     let name = fs::read_link(format!("/proc/{pid}/exe"))
         .ok()
@@ -199,10 +204,11 @@ fn parse_stat(text: &str) -> Option<Process> {
     })
 }
 
-/// `PF_EXITING` of `include/linux/sched.h`: set before anything of a process is taken apart, and never taken back.
+/// `PF_EXITING` from `include/linux/sched.h`. It is set before process teardown starts and never
+/// cleared.
 const EXITING: u64 = 0x4;
 
-/// The flags are those of the first thread; others could still run.
+/// The flags describe only the main thread, so the process must have no other threads.
 fn is_ending(text: &str) -> Option<bool> {
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let flags: u64 = fields.get(6)?.parse().ok()?;
@@ -210,34 +216,34 @@ fn is_ending(text: &str) -> Option<bool> {
     Some(matches!(*fields.first()?, "Z" | "X") || flags & EXITING != 0 && threads <= 1)
 }
 
-/// Asks the kernel step by step whether `pid` descends from `root`; true for `root`'s children.
+/// Whether `pid` is a descendant of `root`, determined by following parents in `/proc`.
 pub fn descends_from(pid: i32, root: i32) -> bool {
-    let mut here = pid;
-    // Process trees are not this deep; the bound ends a loop made by pid reuse.
+    let mut current = pid;
+    // Process trees are never this deep. The bound breaks a cycle caused by pid reuse.
     for _ in 0..64 {
-        match read(here) {
+        match read(current) {
             Some(process) if process.parent == root => return true,
-            Some(process) => here = process.parent,
+            Some(process) => current = process.parent,
             None => return false,
         }
     }
     false
 }
 
-/// Which child of `root` each of its descendants came through.
+/// Maps each descendant of `root` to the direct child of `root` that it descends from.
 pub fn branches(processes: &[Process], root: i32) -> HashMap<i32, i32> {
-    let parents: HashMap<i32, i32> = processes.iter().map(|it| (it.pid, it.parent)).collect();
+    let parents: HashMap<i32, i32> = processes.iter().map(|process| (process.pid, process.parent)).collect();
     let mut found = HashMap::new();
     for process in processes {
-        let mut here = process.pid;
-        // A chain is never longer than the list; the bound ends a loop made by pid reuse.
+        let mut current = process.pid;
+        // A chain is never longer than the list. The bound breaks a cycle caused by pid reuse.
         for _ in 0..=processes.len() {
-            match parents.get(&here) {
+            match parents.get(&current) {
                 Some(&parent) if parent == root => {
-                    found.insert(process.pid, here);
+                    found.insert(process.pid, current);
                     break;
                 }
-                Some(&parent) => here = parent,
+                Some(&parent) => current = parent,
                 None => break,
             }
         }
@@ -252,7 +258,7 @@ mod tests {
     #[test]
     fn a_command_with_parentheses_is_read() {
         let line = "42 (a) b (c) S 7 42 40 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 1 1";
-        let process = parse_stat(line).expect("the line is whole");
+        let process = parse_stat(line).expect("complete stat line");
         assert_eq!((process.pid, process.parent, process.session), (42, 7, 40));
         assert_eq!((process.state, process.start_time), ('S', 98765));
         assert_eq!(parse_stat("42 (cut"), None);
@@ -269,7 +275,7 @@ mod tests {
         assert_eq!(is_ending(&line('R', 4_194_564, 1)), Some(true));
         assert_eq!(is_ending(&line('R', 4_194_564, 2)), Some(false));
         assert_eq!(is_ending(&line('Z', 4_194_560, 1)), Some(true));
-        let own = i32::try_from(std::process::id()).expect("a pid fits");
+        let own = i32::try_from(std::process::id()).expect("pid fits in i32");
         assert!(!has_ended(own));
     }
 
@@ -300,19 +306,19 @@ mod tests {
     #[test]
     fn a_process_is_found_by_its_directory_only_if_it_runs_postgres() {
         let here = Identity::of(Path::new(".")).expect("the directory exists");
-        let own = i32::try_from(std::process::id()).expect("a pid fits");
+        let own = i32::try_from(std::process::id()).expect("pid fits in i32");
         assert!(works_in(own, &[here]));
         assert!(
             !scan(&[here], Depth::InDirectories)
                 .expect("/proc")
                 .iter()
-                .any(|it| it.pid == own)
+                .any(|process| process.pid == own)
         );
         assert!(
             scan(&[], Depth::All)
                 .expect("/proc")
                 .iter()
-                .any(|it| it.pid == own)
+                .any(|process| process.pid == own)
         );
     }
 }

@@ -1,15 +1,16 @@
-//! The messages between the daemon and the guard: one JSON object a line over a Unix socket.
+//! The messages between the daemon and the guard: one JSON object per line over a Unix socket.
 //!
-//! A request carries an id of the client's choice and its answer carries the same. Requests are
-//! read strictly (an unknown field is refused: a guard must never half-understand an order);
-//! answers are read leniently, so that a newer guard can say more to an older daemon. All times are
-//! nanoseconds of `CLOCK_BOOTTIME` of the current boot.
+//! A request has an id chosen by the client, which the reply repeats. Requests are parsed strictly,
+//! because a guard must never execute a request that it only partly understands. Replies are parsed
+//! leniently, so a newer guard can add fields. All times are `CLOCK_BOOTTIME` nanoseconds of the
+//! current boot.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Version of this protocol; `Hello` with another one is refused.
+/// The protocol version. A `Hello` with another version is refused.
 pub const VERSION: u32 = 1;
 
 /// Longest line either side accepts, the newline included.
@@ -19,31 +20,31 @@ pub const LINE_LIMIT: usize = 64 * 1024;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestLine {
-    /// Chosen by the client, repeated in the answer.
+    /// The id chosen by the client, repeated in the reply.
     pub id: u64,
-    /// What is asked.
+    /// The request.
     pub request: Request,
 }
 
-/// The id of a line whatever else is in it; none, when it has none.
+/// Extracts the id from a request line that may otherwise be invalid.
 pub fn id_of(line: &[u8]) -> Option<u64> {
     #[derive(Deserialize)]
     struct Id {
         id: u64,
     }
-    serde_json::from_slice(line).ok().map(|it: Id| it.id)
+    serde_json::from_slice(line).ok().map(|parsed: Id| parsed.id)
 }
 
-/// What a client may ask.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Request {
-    /// Who are you, and what were you granted?
+    /// Returns the guard's identity, privileges and status.
     Hello {
         /// The client's `VERSION`.
         version: u32,
     },
-    /// Send me events from now on.
+    /// Subscribes the connection to events.
     Subscribe,
     /// Start a postmaster in a new process set.
     StartPostmaster(StartPostmaster),
@@ -51,57 +52,59 @@ pub enum Request {
     Arm(Arm),
     /// Ask the postmaster to stop.
     Stop {
-        /// The set meant; another one is refused.
+        /// The target process set. Any set but the current one is refused.
         set_id: u64,
-        /// How.
+        /// The shutdown mode.
         mode: StopMode,
     },
-    /// Ask the postmaster to read its configuration again.
+    /// Ask the postmaster to reload its configuration.
     Reload {
-        /// The set meant.
+        /// The target process set.
         set_id: u64,
     },
-    /// Ask the postmaster to look for the `promote` file, which the caller has written.
+    /// Ask the postmaster to check for the `promote` file, which the caller has written.
     Promote {
-        /// The set meant.
+        /// The target process set.
         set_id: u64,
-        /// The epoch promoted under; it must be the armed one.
+        /// The epoch of the promotion, which must be the armed epoch.
         epoch: u64,
     },
-    /// Give a child of the postmaster the daemon's own priority: a session that the daemon looks through, or a
-    /// process that everybody waits for. Only a wish to the kernel.
+    /// Give a child of the postmaster the daemon's priority, such as the daemon's monitoring
+    /// session or a process that others wait for. Best effort.
     Hasten {
-        /// The set meant.
+        /// The target process set.
         set_id: u64,
-        /// The child.
+        /// The child's pid.
         pid: i32,
     },
-    /// Kill every process of this PostgreSQL; answered when it is verified that none can run a program any more.
+    /// Kill all processes of this PostgreSQL server. The reply is sent once it is verified that
+    /// none can run any more.
     Kill {
-        /// Why, for the log and the report.
+        /// The reason, for the log and the report.
         reason: String,
     },
-    /// Kill PostgreSQL processes of our data directory that are not ours; answered when verified.
+    /// Kill the PostgreSQL processes in the data directory that the guard did not start. The reply
+    /// is sent once that is verified.
     KillForeign,
-    /// Run a program beside the postmaster.
+    /// Run a tool, such as initdb or pg_rewind, outside the postmaster's process set.
     RunTool(RunTool),
-    /// Ask a tool to end, or kill it with everything it started.
+    /// Terminate a tool, or kill it with all its descendants.
     StopTool {
         /// The tool's id.
         id: u64,
-        /// How.
+        /// How to stop the tool.
         how: ToolStop,
     },
-    /// Forget an ended tool.
+    /// Discard the record of a tool that has exited.
     AcknowledgeTool {
         /// The tool's id.
         id: u64,
     },
-    /// Look at everything now.
+    /// Returns the current status.
     Status,
 }
 
-/// Order to start a postmaster. Refused unless the process set is verified empty.
+/// A request to start a postmaster. It is refused unless the process set is verified to be empty.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartPostmaster {
@@ -121,17 +124,17 @@ pub struct StartPostmaster {
     pub output: PathBuf,
 }
 
-/// Sets or extends a deadline. The first one of a set binds the set to its epoch.
+/// Sets or extends a kill deadline. The first request for a process set binds the set to its epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Arm {
-    /// The set meant.
+    /// The target process set.
     pub set_id: u64,
     /// Epoch the lease belongs to.
     pub epoch: u64,
-    /// End of the lease.
+    /// The lease expiry.
     pub valid_until_ns: u64,
-    /// When the guard kills; at or before `valid_until_ns`.
+    /// When the guard kills the set; at or before `valid_until_ns`.
     pub kill_at_ns: u64,
 }
 
@@ -139,9 +142,9 @@ pub struct Arm {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StopMode {
-    /// SIGINT: sessions end, then a shutdown checkpoint.
+    /// SIGINT: terminates sessions, then writes a shutdown checkpoint.
     Fast,
-    /// SIGQUIT: at once, recovery at the next start. Burns the set's epoch.
+    /// SIGQUIT: exits immediately, with crash recovery at the next start. Fences the set's epoch.
     Immediate,
 }
 
@@ -155,7 +158,7 @@ pub enum ToolStop {
     Kill,
 }
 
-/// Order to run a tool: stdin is `/dev/null`, the user is the configured one.
+/// A request to run a tool as the configured user, with stdin from `/dev/null`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RunTool {
@@ -173,144 +176,154 @@ pub struct RunTool {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GuardLine {
-    /// The answer to one request.
+    /// The reply to one request.
     Answer {
-        /// The request's id; none if the line could not be read so far.
+        /// The request's id, or `None` if it could not be parsed.
         id: Option<u64>,
-        /// What became of it.
+        /// The result.
         outcome: Outcome,
     },
-    /// Something happened (only to clients that subscribed).
+    /// An event. Sent only to subscribed clients.
     Event(Event),
 }
 
-/// What became of a request.
+/// The result of a request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It was done.
+    /// The request succeeded.
     Done(Answer),
-    /// It was not done, and nothing changed.
+    /// The request was refused, and nothing changed.
     Refused(Refusal),
 }
 
-/// A refusal: a code for the program, a sentence for the operator.
+/// Why a request was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
-    /// Which rule refused.
+    /// The machine-readable reason.
     pub code: RefusalCode,
-    /// The sentence.
+    /// The error message for the operator.
     pub message: String,
 }
 
-/// Which rule refused.
+/// The machine-readable reason for a refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RefusalCode {
-    /// The line was no request.
+    /// The line is not a valid request.
     Malformed,
-    /// The client speaks another version.
+    /// The client uses another protocol version.
     WrongVersion,
-    /// Processes of this PostgreSQL are still there, or it could not be verified.
+    /// PostgreSQL processes are still running, or their absence could not be verified.
     SetNotEmpty,
-    /// A kill is under way.
+    /// A kill is in progress.
     Killing,
-    /// The guard is ending.
+    /// The guard is shutting down.
     Ending,
-    /// Path, device or inode is not that of the data directory.
+    /// The path, device or inode does not match the data directory.
     WrongDataDirectory,
-    /// Every start is a standby start: `standby.signal` is missing.
+    /// `standby.signal` is missing. PostgreSQL must always start as a standby.
     NoStandbySignal,
     /// Another guard holds the data directory.
     DataDirectoryLocked,
-    /// The order names a set that is not the current one.
+    /// The request names a process set that is not the current one.
     NoSuchSet,
-    /// The set's postmaster is gone.
+    /// The set's postmaster has exited.
     NoPostmaster,
-    /// The epoch was killed or is older than one that was.
+    /// The epoch is fenced: it, or a later epoch, was killed.
     EpochBurnt,
     /// The set is bound to another epoch.
     WrongEpoch,
-    /// The deadline makes no sense: past, too far away or later than the lease.
+    /// The deadline is in the past, too far in the future or after the lease expiry.
     BadDeadline,
     /// A promotion needs an armed deadline.
     NotArmed,
-    /// The system refused to start the program.
+    /// The child process could not be started.
     SpawnFailed,
     /// A signal could not be sent.
     SignalFailed,
-    /// The process is no child of the postmaster.
+    /// The process is not a child of the postmaster.
     NotOurs,
     /// No tool has this id.
     NoSuchTool,
-    /// The tool still runs.
+    /// The tool is still running.
     ToolRuns,
-    /// Too many tools run already.
+    /// Too many tools are already running.
     TooManyTools,
 }
 
-/// What a request brought.
+/// The reply to a successful request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// To `Hello`.
+    /// Reply to `Hello`.
     Hello(Box<Hello>),
-    /// To `Subscribe`.
+    /// Reply to `Subscribe`.
     Subscribed,
-    /// To `StartPostmaster`: the process exists; that its program could be executed is not yet known.
+    /// Reply to `StartPostmaster`. The child was forked, but its `execve` may still fail.
     Started {
-        /// The new set.
+        /// The id of the new process set.
         set_id: u64,
         /// The postmaster.
         postmaster: ProcessId,
     },
-    /// To `Arm`: the deadline now in force, which may be a later one than asked for.
+    /// Reply to `Arm`: the deadline in effect, which may be later than the requested one.
     Armed(Arm),
-    /// To `Stop`, `Reload`, `Promote`, `StopTool`: the signal was sent.
+    /// Reply to `Stop`, `Reload`, `Promote` and `StopTool`: the signal was sent.
     Signalled {
-        /// To whom.
+        /// The signalled process.
         pid: i32,
     },
-    /// To `Kill` and `KillForeign`.
+    /// Reply to `Kill` and `KillForeign`.
     Killed(KillReport),
-    /// To `RunTool`.
+    /// Reply to `RunTool`.
     ToolStarted {
-        /// The guard's id for it.
+        /// The tool id assigned by the guard.
         id: u64,
-        /// Its process.
+        /// The tool's pid.
         pid: i32,
     },
-    /// To `AcknowledgeTool` and `Hasten`.
+    /// Reply to `AcknowledgeTool` and `Hasten`.
     Acknowledged,
-    /// To `Status`.
+    /// Reply to `Status`.
     Status(Box<Status>),
 }
 
-/// Something the guard wanted: whether it got it, and if not, why.
+/// Whether the guard obtained a privilege or capability.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Granted {
-    /// It has it.
+    /// It was obtained.
     Yes,
-    /// Nobody asked for it.
+    /// It was not requested.
     NotWanted,
-    /// It was refused; the reason.
+    /// It was denied, for this reason.
     No(String),
 }
 
-/// Who the guard is.
+impl fmt::Display for Granted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Yes => f.write_str("yes"),
+            Self::NotWanted => f.write_str("not requested"),
+            Self::No(reason) => write!(f, "no ({reason})"),
+        }
+    }
+}
+
+/// The guard's identity, privileges and status.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Hello {
     /// The guard's `VERSION`.
     pub version: u32,
-    /// The guard's process.
+    /// The guard's pid.
     pub pid: i32,
-    /// This boot.
+    /// The id of the current boot.
     pub boot_id: String,
-    /// SCHED_FIFO.
+    /// Whether SCHED_FIFO is in effect.
     pub real_time_priority: Granted,
-    /// All memory locked.
+    /// Whether all memory is locked.
     pub memory_lock: Granted,
     /// `oom_score_adj` of -1000.
     pub oom_protection: Granted,
@@ -320,152 +333,163 @@ pub struct Hello {
     pub cgroup: Granted,
     /// The control group that holds the postmaster, for writing `cgroup.kill` if the guard is gone.
     pub cgroup_path: Option<PathBuf>,
-    /// The watchdog device; `Yes` before the first lease means "it exists", it is opened by `Arm`.
+    /// The watchdog device. Before the first lease, `Yes` only means that it exists; `Arm` opens
+    /// it.
     pub watchdog: Granted,
-    /// From the order to kill until verified, measured with one child at the guard's start.
+    /// The time to kill one child and verify it, in microseconds, measured at guard startup.
     pub kill_latency_us: Option<u64>,
-    /// Everything as it is now.
+    /// The current status.
     pub status: Status,
 }
 
-/// A process that cannot be mistaken for a later one with the same number.
+/// Identifies a process even if its pid is later reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessId {
-    /// Process number.
+    /// The process id.
     pub pid: i32,
     /// Start time in clock ticks since boot, as in `/proc/PID/stat`.
     pub start_time: u64,
 }
 
-/// Everything as it is now.
+/// The guard's current status.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Status {
-    /// When this was looked at.
+    /// When the status was taken.
     pub now_ns: u64,
-    /// The current set, from its start until it is verified empty.
+    /// The current process set, from its start until it is verified to be empty.
     pub set: Option<SetStatus>,
-    /// Processes still in the set.
+    /// Number of processes in the set.
     pub processes: u32,
-    /// True only when positively verified: none in the set, none found in the data directory.
+    /// True only if it is verified that neither the set nor the data directory has a process.
     pub empty: bool,
-    /// Why `empty` could not be verified, if looking failed.
+    /// The error, if the scan for `empty` failed.
     pub not_verified: Option<String>,
     /// Highest epoch that can never be armed again.
     pub burnt_epoch: Option<u64>,
-    /// The reason of a kill under way.
+    /// The reason for the kill in progress, if any.
     pub killing: Option<String>,
-    /// How the last postmaster ended.
+    /// How the last postmaster exited.
     pub last_exit: Option<PostmasterExit>,
     /// The last kill that was verified.
     pub last_kill: Option<KillReport>,
-    /// Running tools and the newest ended ones that nobody acknowledged.
+    /// Running tools, and the latest exited ones that have not been acknowledged.
     pub tools: Vec<ToolStatus>,
-    /// PostgreSQL processes of our data directory (device and inode) that are not ours.
+    /// The PostgreSQL processes in the data directory (by device and inode) that the guard did not
+    /// start.
     pub foreign: Vec<i32>,
 }
 
 /// The current process set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetStatus {
-    /// Fresh for each start; grows.
+    /// A new, increasing id for each start.
     pub set_id: u64,
-    /// None once it has ended.
+    /// The postmaster, or `None` after it has exited.
     pub postmaster: Option<ProcessId>,
-    /// When it was started.
+    /// When the postmaster was started.
     pub started_ns: u64,
-    /// Epoch, lease and deadline; none for a standby.
+    /// The epoch, lease expiry and deadline, or `None` for a standby.
     pub armed: Option<Arm>,
-    /// Killed: none of its processes can ever run a program again, but not all are gone yet. An older guard does not
-    /// say so.
+    /// Whether the set was killed: none of its processes can run again, but some may still exist.
+    /// Older guards do not report this.
     #[serde(default)]
     pub is_spent: bool,
 }
 
-/// How a process ended.
+/// How a process exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Exit {
-    /// By itself; 127 also when the program could not be executed (the output file says why).
+    /// It exited with this code. 127 can mean that `execve` failed; the output file has the cause.
     Code(i32),
-    /// By a signal.
+    /// It was terminated by this signal.
     Signal(i32),
 }
 
-/// How a postmaster ended.
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Code(code) => write!(f, "exited with exit code {code}"),
+            Self::Signal(signal) => write!(f, "was terminated by signal {signal}"),
+        }
+    }
+}
+
+/// How a postmaster exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PostmasterExit {
-    /// Its set.
+    /// The id of its process set.
     pub set_id: u64,
-    /// Its process number.
+    /// Its pid.
     pub pid: i32,
-    /// How.
+    /// Its exit status.
     pub exit: Exit,
     /// When it was reaped.
     pub at_ns: u64,
 }
 
-/// One kill, from the order until nobody could run a program any more.
+/// A verified kill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KillReport {
-    /// The set killed; none for left-over or foreign processes.
+    /// The killed process set, or `None` for left-over or foreign processes.
     pub set_id: Option<u64>,
-    /// Why.
+    /// The reason for the kill.
     pub reason: String,
-    /// When it began.
+    /// When the kill began.
     pub begin_ns: u64,
-    /// When it was verified that nobody can run a program any more.
+    /// When it was verified that no process can run any more.
     pub end_ns: u64,
     /// How many processes were seen alive.
     pub killed: u32,
-    /// Always true in a report: a kill that is not verified goes on.
+    /// Always true, because a kill continues until it is verified.
     pub verified: bool,
 }
 
-/// One tool.
+/// The status of one tool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToolStatus {
-    /// The guard's id for it.
+    /// The tool id assigned by the guard.
     pub id: u64,
-    /// Its process number.
+    /// The tool's pid.
     pub pid: i32,
-    /// What it runs.
+    /// The path of the executable.
     pub program: PathBuf,
     /// When it was started.
     pub started_ns: u64,
-    /// How and when it ended.
+    /// How and when it exited, if it has.
     pub ended: Option<ToolEnd>,
 }
 
-/// How a tool ended.
+/// How a tool exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToolEnd {
-    /// How.
+    /// The exit status.
     pub exit: Exit,
     /// When it was reaped.
     pub at_ns: u64,
 }
 
-/// What is told to subscribers.
+/// An event sent to subscribers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
-    /// The postmaster ended; its children may still be there.
+    /// The postmaster exited. Its children may still be running.
     PostmasterExited(PostmasterExit),
     /// A kill began.
     KillBegan {
-        /// The set.
+        /// The targeted process set.
         set_id: Option<u64>,
-        /// Why.
+        /// The reason for the kill.
         reason: String,
     },
     /// A kill is verified.
     Killed(KillReport),
-    /// Verified: nobody of this PostgreSQL is left.
+    /// It is verified that no process of this PostgreSQL server is left.
     SetEmpty {
         /// The set that ended.
         set_id: u64,
     },
-    /// A tool ended.
+    /// A tool exited.
     ToolExited(ToolStatus),
 }
 
@@ -484,17 +508,17 @@ mod tests {
                 kill_at_ns: 20,
             }),
         };
-        let text = serde_json::to_string(&line).expect("a request can be written");
+        let text = serde_json::to_string(&line).expect("request serializes");
         assert_eq!(
             text,
             r#"{"id":7,"request":{"arm":{"set_id":1,"epoch":2,"valid_until_ns":30,"kill_at_ns":20}}}"#
         );
         assert_eq!(
-            serde_json::from_str::<RequestLine>(&text).expect("it can be read"),
+            serde_json::from_str::<RequestLine>(&text).expect("request deserializes"),
             line
         );
         let plain = r#"{"id":1,"request":"status"}"#;
-        let read: RequestLine = serde_json::from_str(plain).expect("a unit request can be read");
+        let read: RequestLine = serde_json::from_str(plain).expect("unit request deserializes");
         assert_eq!(read.request, Request::Status);
     }
 

@@ -1,8 +1,7 @@
-//! The socket: who may connect, lines in, lines out. Nothing here waits, and nothing here knows
-//! what a request means.
+//! The guard's non-blocking socket server: access control and line framing.
 //!
-//! A client that does not read is dropped when its output grows too large; a line that is too long
-//! or no request is answered with an error and the connection is kept.
+//! A client that does not read is disconnected once its output buffer grows too large. An overlong
+//! or malformed line gets an error reply, and the connection stays open.
 
 use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
@@ -19,33 +18,34 @@ use crate::log_line;
 use crate::privileges::Account;
 use crate::protocol::{self, Event, GuardLine, LINE_LIMIT, RequestLine};
 
-/// Names one connection; never used twice.
+/// Identifies a connection. Never reused.
 pub type ClientId = u64;
 
-/// Connections beyond this are closed at once.
+/// Further connections are closed immediately.
 const MOST_CLIENTS: usize = 64;
 
-/// A client that lets this much pile up is dropped.
+/// A client is disconnected if more than this many bytes are waiting to be sent to it.
 const OUTPUT_LIMIT: usize = 1024 * 1024;
 
-/// Pause after a failed accept; far below K_hard, which it may delay.
+/// The pause after a failed accept. It can delay a kill, so it is far below the lease's kill
+/// margin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(1);
 
-/// What a client sent.
+/// One line received from a client.
 #[derive(Debug)]
 pub struct Received {
-    /// Who.
+    /// The sender.
     pub client: ClientId,
-    /// A request, or what is wrong with the line.
+    /// The parsed request, or the parse error.
     pub line: Result<RequestLine, Unreadable>,
 }
 
-/// A line that is no request known here.
+/// A line that is not a valid request.
 #[derive(Debug)]
 pub struct Unreadable {
-    /// Its id, where it has one: who asked for something newer is told that this was refused.
+    /// The request id, if present, so that a newer client can match the refusal to its request.
     pub id: Option<u64>,
-    /// What is wrong with it.
+    /// The parse error.
     pub why: String,
 }
 
@@ -71,10 +71,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Replaces a left-over socket; the caller holds the lock that makes this safe.
+    /// Listens on `path`, replacing a stale socket. The caller must hold the guard's lock.
     ///
     /// # Errors
-    /// The socket could not be made or given to its owner.
+    ///
+    /// The socket could not be created, or its owner or mode could not be set.
     pub fn listen(path: &Path, owner: &Account) -> io::Result<Self> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -97,22 +98,22 @@ impl Server {
         })
     }
 
-    /// What to wait for.
+    /// Adds the descriptors to poll to `list`.
     pub fn watch<'a>(&'a self, list: &mut Vec<PollFd<'a>>) {
         list.push(PollFd::from_borrowed_fd(
             self.listener.as_fd(),
             PollFlags::IN,
         ));
         for client in &self.clients {
-            let mut wanted = PollFlags::IN;
+            let mut flags = PollFlags::IN;
             if !client.output.is_empty() {
-                wanted |= PollFlags::OUT;
+                flags |= PollFlags::OUT;
             }
-            list.push(PollFd::from_borrowed_fd(client.stream.as_fd(), wanted));
+            list.push(PollFd::from_borrowed_fd(client.stream.as_fd(), flags));
         }
     }
 
-    /// Accepts, reads and writes whatever is possible now.
+    /// Accepts, reads and writes as much as is possible without blocking.
     pub fn turn(&mut self) -> Vec<Received> {
         self.accept();
         let mut received = Vec::new();
@@ -124,14 +125,14 @@ impl Server {
         received
     }
 
-    /// Queues a line for one client, if it is still there.
+    /// Queues a line for one client, if it is still connected.
     pub fn send(&mut self, client: ClientId, line: &GuardLine) {
-        if let Some(client) = self.clients.iter_mut().find(|it| it.id == client) {
+        if let Some(client) = self.clients.iter_mut().find(|candidate| candidate.id == client) {
             client.queue(line);
         }
     }
 
-    /// Queues an event for everybody who subscribed.
+    /// Queues an event for all subscribers.
     pub fn publish(&mut self, event: &Event) {
         let line = GuardLine::Event(event.clone());
         for client in self
@@ -143,9 +144,9 @@ impl Server {
         }
     }
 
-    /// From now on this client gets events.
+    /// Subscribes a client to events.
     pub fn subscribe(&mut self, client: ClientId) {
-        if let Some(client) = self.clients.iter_mut().find(|it| it.id == client) {
+        if let Some(client) = self.clients.iter_mut().find(|candidate| candidate.id == client) {
             client.is_subscribed = true;
         }
     }
@@ -156,16 +157,18 @@ impl Server {
                 Ok((stream, _)) => stream,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(_) => {
-                    // Out of descriptors: the listener stays ready, and a guard with real-time
-                    // priority must not spin on it.
+                    // Out of file descriptors: the listener stays readable, and a guard with
+                    // real-time priority must not spin on it.
                     std::thread::sleep(ACCEPT_PAUSE);
                     return;
                 }
             };
-            let user = socket_peercred(&stream).map(|it| it.uid.as_raw());
+            let user = socket_peercred(&stream).map(|credentials| credentials.uid.as_raw());
             let is_allowed = user.is_ok_and(|user| self.allowed.contains(&user));
             if !is_allowed || self.clients.len() >= MOST_CLIENTS {
-                log_line!("a connection of user {user:?} was closed");
+                let uid = user.map_or_else(|_| "unknown".to_owned(), |uid| uid.to_string());
+                let reason = if is_allowed { "too many clients" } else { "access denied" };
+                log_line!("rejected a connection from uid {uid}: {reason}");
                 continue;
             }
             if stream.set_nonblocking(true).is_ok() {
@@ -188,12 +191,12 @@ impl Client {
     fn queue(&mut self, line: &GuardLine) {
         match serde_json::to_vec(line) {
             Ok(text) => self.output.extend(text),
-            Err(error) => return log_line!("could not write an answer: {error}"),
+            Err(error) => return log_line!("could not serialize a reply: {error}"),
         }
         self.output.push(b'\n');
         self.flush();
         if self.output.len() > OUTPUT_LIMIT {
-            log_line!("client {} does not read and is dropped", self.id);
+            log_line!("disconnecting client {}: it is not reading its replies", self.id);
             self.is_gone = true;
         }
     }
@@ -212,7 +215,7 @@ impl Client {
         }
     }
 
-    /// At most one buffer a turn, so that one client cannot keep the guard from the others.
+    /// Reads at most one buffer per call, so that one client cannot starve the others.
     fn read(&mut self, received: &mut Vec<Received>) {
         let mut buffer = [0; 16 * 1024];
         match self.stream.read(&mut buffer) {
@@ -245,7 +248,7 @@ impl Client {
                 self.is_skipping = true;
                 let line = Err(Unreadable {
                     id: None,
-                    why: format!("a line is longer than {LINE_LIMIT} bytes"),
+                    why: format!("the request line is longer than {LINE_LIMIT} bytes"),
                 });
                 received.push(Received {
                     client: self.id,

@@ -1,5 +1,5 @@
-//! How a guard comes up: alone, protected, with a control group if there is one, and with whatever
-//! an earlier guard left already dead.
+//! Guard startup: takes the locks, obtains privileges, sets up the control group and kills the
+//! processes left by a previous guard.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -28,27 +28,27 @@ use crate::server::Server;
 use crate::stranger;
 use crate::sys::{self, ChildPlan};
 
-/// The hidden argument that makes this program a child to be killed for the measurement.
+/// A hidden argument that starts this binary as the child used to measure kill latency.
 pub const WAIT_TO_BE_KILLED: &str = "--wait-to-be-killed";
 
-/// How long what an earlier guard left may take to die before clients are served regardless.
+/// How long to wait for a previous guard's processes to exit before serving clients anyway.
 const LEFT_OVER_LIMIT: Duration = Duration::from_secs(10);
 
-/// Why a guard did not come up.
+/// Why the guard could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another guard has the socket or the data directory.
+    /// Another guard holds the socket or the data directory.
     #[error("{0}")]
     NotAlone(String),
-    /// A control group was asked for by path and could not be used.
+    /// The explicitly configured control group could not be used.
     #[error("could not use the control group")]
     Cgroup(#[source] crate::cgroup::Error),
-    /// The system refused something a guard cannot do without.
+    /// A required system call failed.
     #[error("could not {operation}")]
     System {
-        /// What.
+        /// The failed operation.
         operation: &'static str,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -57,7 +57,8 @@ fn system(operation: &'static str) -> impl Fn(io::Error) -> Error {
     move |source| Error::System { operation, source }
 }
 
-/// The locks that make a guard the only one: beside its socket and on the data directory itself.
+/// The locks that exclude other guards: a lock file next to the socket, and the data directory
+/// itself.
 #[derive(Debug)]
 pub struct Locks {
     file: File,
@@ -77,7 +78,7 @@ impl Locks {
             .open(&path)
             .map_err(system("open the lock file"))?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            let message = format!("another guard serves {}", arguments.socket.display());
+            let message = format!("another guard is listening on {}", arguments.socket.display());
             return Err(Error::NotAlone(message));
         }
         let mut locks = Self {
@@ -92,10 +93,12 @@ impl Locks {
         Ok(locks)
     }
 
-    /// Locks the directory the path leads to now; the one before is let go.
+    /// Locks the directory that `path` currently resolves to, and releases the previously locked
+    /// one.
     ///
     /// # Errors
-    /// A sentence: another guard holds it.
+    ///
+    /// The directory could not be opened, or another guard holds it.
     pub fn lock_directory(&mut self, path: &Path, identity: Identity) -> Result<(), String> {
         if self
             .directory
@@ -112,7 +115,7 @@ impl Locks {
         Ok(())
     }
 
-    /// What the guard before this one wrote down: where its control groups were.
+    /// The control group path that the previous guard recorded in the lock file.
     fn earlier_cgroup(&mut self) -> Option<PathBuf> {
         let mut text = String::new();
         self.file.read_to_string(&mut text).ok()?;
@@ -129,19 +132,21 @@ impl Locks {
     }
 }
 
-/// Everything from the checked arguments to a guard that is ready to serve.
+/// Sets up a guard that is ready to serve clients.
 ///
 /// # Errors
-/// Another guard is there, or the system refused something necessary.
+///
+/// Another guard is running, or a required system call failed.
 pub fn start(arguments: Arguments) -> Result<(Guard, Server), Error> {
     let mut locks = Locks::take(&arguments)?;
     if let Some(record) = &arguments.member_record {
-        // A service manager starts the daemon after this; the daemon is what ends the waiting.
+        // Signal readiness before waiting: the service manager starts the daemon only afterwards,
+        // and the daemon is what stops the running server.
         stranger::wait_until_gone(record, &arguments.data_dir, notify_ready);
     }
     set_child_subreaper(Pid::from_raw(1))
-        .map_err(|error| system("become the parent of orphans")(error.into()))?;
-    let signals = take_signals().map_err(system("take over the signals"))?;
+        .map_err(|error| system("become a child subreaper")(error.into()))?;
+    let signals = take_signals().map_err(system("set up signal handling"))?;
     let name = group_name(&arguments.data_dir);
     let (groups, cgroup) = open_groups(&arguments, &name)?;
     kill_earlier_groups(&mut locks, groups.as_ref(), &name);
@@ -150,44 +155,56 @@ pub fn start(arguments: Arguments) -> Result<(Guard, Server), Error> {
         .map_err(system("write the lock file"))?;
     let mut privileges = protect(&arguments, cgroup)?;
     privileges.kill_latency = measure_kill(groups.as_ref());
-    log_line!("{privileges:?}");
+    log_line!(
+        "boot id: {}, real-time priority: {}, memory lock: {}, OOM protection: {}, \
+         timer slack: {}, control group: {}, kill latency: {}",
+        privileges.boot_id,
+        privileges.real_time_priority,
+        privileges.memory_lock,
+        privileges.oom_protection,
+        privileges.timer_slack,
+        privileges.cgroup,
+        privileges
+            .kill_latency
+            .map_or_else(|| "not measured".to_owned(), |latency| format!("{latency:?}"))
+    );
     let socket = arguments.socket.clone();
     let account = arguments.account.clone();
     let mut guard = Guard::new(arguments, privileges, groups, locks, signals)
-        .map_err(system("make a timer"))?;
+        .map_err(system("create the deadline timer"))?;
     guard.kill_left_over(LEFT_OVER_LIMIT);
     let server = Server::listen(&socket, &account).map_err(system("listen on the socket"))?;
     Ok((guard, server))
 }
 
-/// SIGHUP and SIGINT are taken and ignored, SIGTERM and SIGCHLD wake the loop. They are blocked and
-/// not set to "ignore", because a child would inherit that.
+/// Routes signals to a signalfd. SIGTERM and SIGCHLD wake the loop; SIGHUP and SIGINT are
+/// discarded. They are blocked rather than ignored, because children would inherit `SIG_IGN`.
 fn take_signals() -> io::Result<SignalFd> {
-    let mut wanted = SigSet::empty();
+    let mut signals = SigSet::empty();
     for signal in [
         NixSignal::SIGCHLD,
         NixSignal::SIGTERM,
         NixSignal::SIGHUP,
         NixSignal::SIGINT,
     ] {
-        wanted.add(signal);
+        signals.add(signal);
     }
-    wanted.thread_block()?;
+    signals.thread_block()?;
     Ok(SignalFd::with_flags(
-        &wanted,
+        &signals,
         SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK,
     )?)
 }
 
-/// The same for every guard of this directory, and no other: the path alone would be the same in
-/// two containers that share a control group tree.
+/// A control group name that is stable for this directory and unique to it. The path alone could be
+/// the same in two containers that share a cgroup hierarchy.
 fn group_name(data_dir: &Path) -> String {
     let parent = data_dir
         .parent()
         .and_then(|parent| Identity::of(parent).ok());
     let (dev, ino) = parent.map_or((0, 0), |identity| (identity.dev, identity.ino));
     let name = format!("{dev}:{ino}:{}", data_dir.display());
-    // FNV-1a: short, and the same in every release, which the standard hasher does not promise.
+    // FNV-1a is short and, unlike the standard hasher, stable across releases.
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     });
@@ -207,13 +224,14 @@ fn open_groups(arguments: &Arguments, name: &str) -> Result<(Option<Groups>, Gra
         Err(error) if is_needed => Err(Error::Cgroup(error)),
         Err(error) => {
             let source = std::error::Error::source(&error);
-            let cause = source.map(|it| format!(": {it}")).unwrap_or_default();
+            let cause = source.map(|inner| format!(": {inner}")).unwrap_or_default();
             Ok((None, Granted::No(format!("{error}{cause}"))))
         }
     }
 }
 
-/// The earlier guard may have lived in another part of the tree: both places are killed.
+/// Kills both the previous guard's groups and the current ones, which may be in different parts of
+/// the hierarchy.
 fn kill_earlier_groups(locks: &mut Locks, groups: Option<&Groups>, name: &str) {
     let earlier = locks.earlier_cgroup().filter(|path| path.ends_with(name));
     let own = groups.map(|groups| groups.root().to_owned());
@@ -222,7 +240,7 @@ fn kill_earlier_groups(locks: &mut Locks, groups: Option<&Groups>, name: &str) {
         match Groups::kill_left_over(&root) {
             Ok(0) => continue,
             Ok(count) => log_line!("killed {count} left-over processes in {}", root.display()),
-            Err(error) => log_line!("could not kill in {}: {error}", root.display()),
+            Err(error) => log_line!("could not kill left-over processes in {}: {error}", root.display()),
         }
         while !Groups::is_empty(&root).unwrap_or(false) && clock::boottime_ns() < end_ns {
             std::thread::sleep(Duration::from_millis(1));
@@ -230,7 +248,7 @@ fn kill_earlier_groups(locks: &mut Locks, groups: Option<&Groups>, name: &str) {
     }
 }
 
-/// Asks for everything that keeps the guard running when the rest of the machine does not.
+/// Requests the privileges that keep the guard responsive on an overloaded machine.
 fn protect(arguments: &Arguments, cgroup: Granted) -> Result<Privileges, Error> {
     let granted = |result: io::Result<()>| match result {
         Ok(()) => Granted::Yes,
@@ -253,7 +271,7 @@ fn protect(arguments: &Arguments, cgroup: Granted) -> Result<Privileges, Error> 
     })
 }
 
-/// Kills one child the way a postmaster would be, and looks until it is verified.
+/// Measures how long it takes to kill one child, in the same way as a postmaster, and verify it.
 fn measure_kill(groups: Option<&Groups>) -> Option<Duration> {
     let plan = ChildPlan::new(
         Path::new("/proc/self/exe"),
@@ -265,12 +283,12 @@ fn measure_kill(groups: Option<&Groups>) -> Option<Duration> {
     )
     .ok()?;
     let group = groups.map(|groups| &groups.postgres);
-    let number = sys::start_child(&plan, group.map(|group| group.procs_file())).ok()?;
-    let pid = Pid::from_raw(number)?;
+    let raw_pid = sys::start_child(&plan, group.map(|group| group.procs_file())).ok()?;
+    let pid = Pid::from_raw(raw_pid)?;
     let begin_limit = clock::boottime() + Duration::from_secs(1);
     let has_begun = || match group {
-        Some(group) => group.processes().is_ok_and(|list| list.contains(&number)),
-        None => crate::processes::read(number).is_some(),
+        Some(group) => group.processes().is_ok_and(|list| list.contains(&raw_pid)),
+        None => crate::processes::read(raw_pid).is_some(),
     };
     while !has_begun() && clock::boottime() < begin_limit {
         std::thread::sleep(Duration::from_millis(1));
@@ -287,7 +305,7 @@ fn measure_kill(groups: Option<&Groups>) -> Option<Duration> {
     Some(clock::boottime() - begin)
 }
 
-/// Tells systemd, if it started us, that clients are served now.
+/// Notifies systemd, if it started the guard, that the guard is ready.
 pub fn notify_ready() {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -296,7 +314,7 @@ pub fn notify_ready() {
     };
     let name = name.to_string_lossy().into_owned();
     let address = match name.strip_prefix('@') {
-        Some(hidden) => SocketAddr::from_abstract_name(hidden),
+        Some(abstract_name) => SocketAddr::from_abstract_name(abstract_name),
         None => SocketAddr::from_pathname(&name),
     };
     let sent = UnixDatagram::unbound()

@@ -1,9 +1,10 @@
-//! A server that ran in the data directory before this member ever had it: waited for, never killed.
+//! Waits for an unmanaged PostgreSQL server that ran in the data directory before this member took
+//! it over.
 //!
-//! A new guard kills what it finds in its directory, because that is what an earlier guard left. On
-//! the host of a server that is yet to be taken over the same would end a healthy primary, so a
-//! guard that is told where the member's record lies waits while that record knows of no data
-//! directory and a postmaster lives. `clusterd --take-over` stops that server.
+//! A new guard normally kills any server in its directory, assuming that a previous guard left it.
+//! Before a takeover, that would kill a healthy primary. A guard started with `--member-record`
+//! therefore waits while the record names no data directory and a postmaster is running. `clusterd
+//! --take-over` stops that server.
 
 use std::fs;
 use std::io;
@@ -13,25 +14,25 @@ use std::time::Duration;
 use crate::log_line;
 use crate::processes::{self, Identity};
 
-/// Short: it is part of the gap of a take-over.
+/// The polling interval. It is short because it adds to the downtime of a takeover.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Returns when no stranger's postmaster lives in the directory; at once in a directory of ours.
-/// `waits` is called once, before the first pause.
-pub fn wait_until_gone(record: &Path, data_dir: &Path, waits: impl FnOnce()) {
+/// Blocks while an unmanaged postmaster is running in the directory. Returns immediately if the
+/// member already manages the directory. `on_wait` is called once, before the first sleep.
+pub fn wait_until_gone(record: &Path, data_dir: &Path, on_wait: impl FnOnce()) {
     let Some(pid) = stranger(record, data_dir) else {
         return;
     };
     log_line!(
-        "a PostgreSQL that was never this member's runs in {} (process {pid}); it is left alone, \
-         and this guard waits (see clusterd --take-over --dry-run)",
+        "an unmanaged PostgreSQL server is running in {} (process {pid}); the guard will not \
+         kill it and waits for it to stop (see clusterd --take-over --dry-run)",
         data_dir.display()
     );
-    waits();
+    on_wait();
     while stranger(record, data_dir).is_some() {
         std::thread::sleep(PAUSE);
     }
-    log_line!("process {pid} is gone");
+    log_line!("unmanaged postmaster {pid} has exited");
 }
 
 fn stranger(record: &Path, data_dir: &Path) -> Option<i32> {
@@ -39,21 +40,21 @@ fn stranger(record: &Path, data_dir: &Path) -> Option<i32> {
         return None;
     }
     let text = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
-    // Negative: a single-user run, which is no postmaster.
+    // A negative pid denotes a single-user backend, not a postmaster.
     let pid: i32 = text.lines().next()?.trim().parse().ok()?;
-    let is_there = pid > 1 && processes::read(pid).is_some();
-    let place = Identity::of(Path::new(&format!("/proc/{pid}/cwd")));
-    let works_here = match (place, Identity::of(data_dir)) {
-        (Ok(its), Ok(ours)) => its == ours,
+    let is_running = pid > 1 && processes::read(pid).is_some();
+    let cwd = Identity::of(Path::new(&format!("/proc/{pid}/cwd")));
+    let is_in_data_dir = match (cwd, Identity::of(data_dir)) {
+        (Ok(process_dir), Ok(own_dir)) => process_dir == own_dir,
         (Err(error), _) if error.kind() == io::ErrorKind::NotFound => false,
-        // Not to be seen: rather wait too long than kill.
+        // If the directory cannot be inspected, waiting too long is safer than killing.
         (Err(_), _) | (_, Err(_)) => true,
     };
-    (is_there && works_here).then_some(pid)
+    (is_running && is_in_data_dir).then_some(pid)
 }
 
-/// Whether the record names a life of the data directory, or work that makes one. A record that
-/// cannot be read was written by a member that has lived here.
+/// Whether the record has an incarnation, or the marker of an operation that creates one. An
+/// unreadable record counts as managed, because this member must have written it.
 fn is_ours(record: &Path) -> bool {
     let text = match fs::read_to_string(record) {
         Ok(text) => text,
@@ -73,17 +74,17 @@ mod tests {
 
     #[test]
     fn a_strangers_postmaster_is_waited_for_and_ours_is_not() {
-        let place = tempfile::tempdir().expect("a directory");
-        let (data, record) = (place.path(), place.path().join("member.json"));
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let (data, record) = (directory.path(), directory.path().join("member.json"));
         let mut child = std::process::Command::new("sleep")
             .arg("60")
             .current_dir(data)
             .spawn()
-            .expect("a process");
+            .expect("child process");
         fs::write(data.join("postmaster.pid"), child.id().to_string()).expect("written");
-        for ours in [r#"{"incarnation":7}"#, r#"{"marker":"Initdb"}"#, "damaged"] {
-            fs::write(&record, ours).expect("written");
-            assert_eq!(stranger(&record, data), None, "{ours}");
+        for managed in [r#"{"incarnation":7}"#, r#"{"marker":"Initdb"}"#, "damaged"] {
+            fs::write(&record, managed).expect("written");
+            assert_eq!(stranger(&record, data), None, "{managed}");
         }
         fs::write(&record, r#"{"incarnation":null,"marker":null}"#).expect("written");
         assert!(stranger(&record, data).is_some());
@@ -96,6 +97,6 @@ mod tests {
         assert_eq!(stranger(&record, data), None);
         let waited = std::cell::Cell::new(false);
         wait_until_gone(&record, data, || waited.set(true));
-        assert!(!waited.get(), "nobody to wait for");
+        assert!(!waited.get(), "there is no server to wait for");
     }
 }

@@ -1,9 +1,9 @@
-//! The few system calls that need `unsafe`; the only module allowed to use it.
+//! The system calls that need `unsafe`. No other module may use it.
 //!
-//! Not for anything rustix or nix offer safely. The surprise is `start_child`: the parent does not
-//! wait for the `execve`, because loading a program from a disk that hangs would stop the
-//! dead-man's switch. A failure before or in `execve` is an exit with code 127 and a line in the
-//! child's output file.
+//! Anything that rustix or nix offer safely does not belong here. In `start_child`, the parent does
+//! not wait for the `execve`, because loading a binary from a hung disk would block lease
+//! enforcement. If the child fails before or in `execve`, it writes a line to its output file and
+//! exits with code 127.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, CString, OsStr};
@@ -21,21 +21,22 @@ use crate::privileges::Account;
 /// Exit code of a child whose program could not be executed; the shell's convention.
 pub const COULD_NOT_EXECUTE: i32 = 127;
 
-/// Kernel default, given back to children because they would inherit ours of 1 ns.
+/// The kernel's default timer slack. Children are reset to it, or they would inherit the guard's 1
+/// ns.
 const USUAL_TIMER_SLACK_NS: libc::c_ulong = 50_000;
 
-/// Everything a child needs, put together before the fork so that the child only makes calls.
+/// Everything a child needs, prepared before the fork so that the child only makes system calls.
 #[derive(Debug)]
 pub struct ChildPlan {
     /// Absolute path of the program.
     program: CString,
     argv: Vec<CString>,
     envp: Vec<CString>,
-    /// Appended to as stdout and stderr; opened after the user was dropped.
+    /// The file that stdout and stderr are appended to. Opened after dropping privileges.
     output: CString,
-    /// Who the child becomes; none: stays what the guard is.
+    /// The account to switch to, or `None` to keep the guard's user.
     account: Option<Account>,
-    /// What the kernel sends it when the guard dies.
+    /// The signal that the child receives when the guard dies.
     death_signal: i32,
 }
 
@@ -77,9 +78,10 @@ fn c_string(text: &OsStr) -> io::Result<CString> {
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a string contains a NUL byte"))
 }
 
-/// Forks a child that follows the plan; returns its pid at once.
+/// Forks a child that executes the plan, and returns its pid immediately.
 ///
 /// # Errors
+///
 /// The fork failed.
 pub fn start_child(plan: &ChildPlan, cgroup_procs: Option<BorrowedFd<'_>>) -> io::Result<i32> {
     let argv = pointers(&plan.argv);
@@ -118,7 +120,7 @@ fn pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
         .collect()
 }
 
-/// Says on stderr (the output file, once it is open) what failed, and ends the child.
+/// Reports the failed step on stderr (the output file, once it is open) and exits the child.
 fn end_child(step: &str) -> ! {
     let error = io::Error::last_os_error();
     let text = format!("clusterd-guard: could not {step}: {error}\n");
@@ -129,9 +131,11 @@ fn end_child(step: &str) -> ! {
     }
 }
 
-/// Runs in the child, in an order that matters: the control group first (everything after is
-/// already caught by `cgroup.kill`), the user before the death signal (a change of user clears it),
-/// the output after the user (so that no file is opened with rights the user lacks).
+/// Sets up the child. The order matters:
+///
+/// 1. Join the control group first, so that `cgroup.kill` covers all later steps.
+/// 2. Switch user before setting the parent-death signal, which a change of user clears.
+/// 3. Open the output after switching user, so that no file is opened with the guard's privileges.
 fn become_child(
     plan: &ChildPlan,
     groups: &[libc::gid_t],
@@ -141,7 +145,7 @@ fn become_child(
     // SAFETY: plain system calls on valid memory in a process with one thread.
     unsafe {
         if libc::setsid() < 0 {
-            return Err("make a session");
+            return Err("create a session");
         }
         if let Some(file) = cgroup
             && libc::write(file, c"0".as_ptr().cast(), 1) != 1
@@ -156,20 +160,20 @@ fn become_child(
                 return Err("set the groups");
             }
             if libc::setresgid(gid, gid, gid) != 0 || libc::setresuid(uid, uid, uid) != 0 {
-                return Err("become the user");
+                return Err("switch to the configured user");
             }
         }
         if libc::prctl(libc::PR_SET_PDEATHSIG, plan.death_signal as libc::c_ulong) != 0 {
-            return Err("ask for the parent's death signal");
+            return Err("set the parent-death signal");
         }
         if libc::getppid() != guard {
-            return Err("go on: the guard is already gone");
+            return Err("continue: the guard has already exited");
         }
         if libc::chdir(c"/".as_ptr()) != 0 {
             return Err("change to the root directory");
         }
         redirect(&plan.output)?;
-        // Nothing of the guard or of its clients may be inherited: 3 and up close at the execve.
+        // The child must inherit none of the guard's descriptors, so close 3 and above on `execve`.
         if libc::syscall(
             libc::SYS_close_range,
             3,
@@ -179,10 +183,10 @@ fn become_child(
         {
             return Err("close inherited descriptors");
         }
-        let mut nothing: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut nothing);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const nothing, std::ptr::null_mut());
-        // Whatever the guard's starter ignored (a shell's nohup, say) would be inherited.
+        let mut empty_set: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&raw mut empty_set);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut());
+        // Signals ignored by the guard's parent (nohup, for example) would otherwise stay ignored.
         for signal in 1..32 {
             libc::signal(signal, libc::SIG_DFL);
         }
@@ -190,15 +194,16 @@ fn become_child(
     Ok(())
 }
 
-/// From linux/close_range.h: mark instead of close.
+/// From linux/close_range.h: set close-on-exec instead of closing.
 const CLOSE_RANGE_CLOEXEC: libc::c_uint = 4;
 
-/// Back to what a usual process has; failures do not matter, the kernel resets most of it at fork.
+/// Restores the default scheduling. Errors are ignored, because the kernel resets most of it at
+/// fork.
 unsafe fn reset_scheduling() {
     // SAFETY: plain system calls on valid memory.
     unsafe {
-        let usual: libc::sched_param = std::mem::zeroed();
-        libc::sched_setscheduler(0, libc::SCHED_OTHER, &raw const usual);
+        let default_param: libc::sched_param = std::mem::zeroed();
+        libc::sched_setscheduler(0, libc::SCHED_OTHER, &raw const default_param);
         libc::prctl(libc::PR_SET_TIMERSLACK, USUAL_TIMER_SLACK_NS);
         let file = libc::open(
             c"/proc/self/oom_score_adj".as_ptr(),
@@ -215,8 +220,8 @@ unsafe fn reset_scheduling() {
 unsafe fn redirect(output: &CStr) -> Result<(), &'static str> {
     // SAFETY: plain system calls on valid memory.
     unsafe {
-        let nothing = libc::open(c"/dev/null".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
-        if nothing < 0 || libc::dup2(nothing, 0) < 0 {
+        let null_fd = libc::open(c"/dev/null".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
+        if null_fd < 0 || libc::dup2(null_fd, 0) < 0 {
             return Err("open /dev/null");
         }
         let flags = libc::O_WRONLY
@@ -229,9 +234,9 @@ unsafe fn redirect(output: &CStr) -> Result<(), &'static str> {
         if file < 0 {
             return Err("open the output file");
         }
-        let mut facts: libc::stat = std::mem::zeroed();
-        if libc::fstat(file, &raw mut facts) != 0 || facts.st_mode & libc::S_IFMT == libc::S_IFIFO {
-            return Err("use the output: it is a pipe");
+        let mut metadata: libc::stat = std::mem::zeroed();
+        if libc::fstat(file, &raw mut metadata) != 0 || metadata.st_mode & libc::S_IFMT == libc::S_IFIFO {
+            return Err("use the output file: it is a pipe");
         }
         if libc::dup2(file, 1) < 0 || libc::dup2(file, 2) < 0 {
             return Err("redirect the output");
@@ -240,36 +245,38 @@ unsafe fn redirect(output: &CStr) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Asks for SCHED_FIFO that no child inherits.
+/// Enables SCHED_FIFO for this thread. Children do not inherit it.
 ///
 /// # Errors
+///
 /// The kernel does not permit it.
 pub fn set_real_time_priority(priority: i32) -> io::Result<()> {
     // SAFETY: the structure is valid for the call; 0 is this thread.
-    let answer = unsafe {
-        let mut wanted: libc::sched_param = std::mem::zeroed();
-        wanted.sched_priority = priority;
+    let result = unsafe {
+        let mut param: libc::sched_param = std::mem::zeroed();
+        param.sched_priority = priority;
         libc::sched_setscheduler(
             0,
             libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK,
-            &raw const wanted,
+            &raw const param,
         )
     };
-    if answer == 0 {
+    if result == 0 {
         Ok(())
     } else {
         Err(io::Error::last_os_error())
     }
 }
 
-/// Closes every descriptor from 3 up: whatever the starter leaked.
+/// Closes all inherited descriptors from 3 up.
 ///
 /// # Errors
+///
 /// The kernel is older than 5.9.
 pub fn close_inherited() -> io::Result<()> {
     // SAFETY: called first thing in `main`, before any descriptor is owned by a value.
-    let answer = unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
-    if answer == 0 {
+    let result = unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
+    if result == 0 {
         Ok(())
     } else {
         Err(io::Error::last_os_error())
@@ -285,8 +292,8 @@ pub fn set_watchdog_timeout(device: BorrowedFd<'_>, seconds: i32) -> bool {
     unsafe { libc::ioctl(device.as_raw_fd(), WDIOC_SETTIMEOUT as _, &raw mut value) == 0 }
 }
 
-/// Lets the command start in a session of its own and as root again, if this process kept root as
-/// its saved user id (`privileges::drop_to`). Without it the child stays the user.
+/// Makes the command start in its own session, and as root if this process kept root as its saved
+/// user id (`privileges::drop_to`). Otherwise the child keeps the current user.
 pub fn own_session_as_root(command: &mut Command) {
     let become_root = || {
         // SAFETY: async-signal-safe system calls between fork and exec.
@@ -302,8 +309,9 @@ pub fn own_session_as_root(command: &mut Command) {
     unsafe { command.pre_exec(become_root) };
 }
 
-/// Lets the command take the place of this very process (`exec`), as root again if root was kept. A SIGHUP that
-/// comes before the new program listens to it is ignored, and does not end it.
+/// Prepares the command to replace this process (`exec`), as root if root is the saved user id.
+/// SIGHUP is ignored until the new program installs its handler, so an early one does not terminate
+/// it.
 pub fn in_place_as_root(command: &mut Command) {
     let prepare = || {
         // SAFETY: plain system calls; nothing of this program runs after them but the exec.
@@ -317,7 +325,7 @@ pub fn in_place_as_root(command: &mut Command) {
     unsafe { command.pre_exec(prepare) };
 }
 
-/// Root again with its usual groups, if it was kept as the saved user id; and no signal blocked.
+/// Switches back to root and its group if root is the saved user id, and unblocks all signals.
 unsafe fn regain_root() {
     // SAFETY: async-signal-safe system calls on valid memory.
     unsafe {
@@ -326,8 +334,8 @@ unsafe fn regain_root() {
             libc::setgroups(1, &raw const root);
             libc::setresgid(0, 0, 0);
         }
-        let mut nothing: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut nothing);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const nothing, std::ptr::null_mut());
+        let mut empty_set: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&raw mut empty_set);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut());
     }
 }

@@ -1,8 +1,8 @@
-//! The programs that run beside the postmaster: initdb, pg_basebackup, pg_rewind, pg_waldump,
-//! `postgres --single`.
+//! Tools that the guard runs outside the postmaster's process set: initdb, pg_basebackup,
+//! pg_rewind, pg_waldump and `postgres --single`.
 //!
-//! Each has a session and, where there are control groups, a group of its own, so that it can be
-//! killed with all it started and so that its processes are never taken for the postmaster's.
+//! Each has its own session and, if available, its own control group. It can thus be killed with
+//! all its descendants, and its processes are never mistaken for the postmaster's.
 
 use std::collections::HashSet;
 
@@ -11,16 +11,16 @@ use crate::log_line;
 use crate::processes::{self, Depth, Process};
 use crate::protocol::{Exit, ToolEnd, ToolStatus};
 
-/// More running tools than this are refused.
+/// Maximum number of tools running at once.
 pub const MOST_RUNNING: usize = 16;
 
-/// Ended tools kept for clients that have not asked yet.
+/// Maximum number of exited tools retained until a client acknowledges them.
 const MOST_ENDED: usize = 16;
 
-/// One tool, running or ended.
+/// One running or exited tool.
 #[derive(Debug)]
 pub struct Tool {
-    /// What clients see.
+    /// The status reported to clients.
     pub status: ToolStatus,
     group: Option<Group>,
 }
@@ -32,12 +32,12 @@ pub struct Tools {
 }
 
 impl Tools {
-    /// A tool was started.
+    /// Registers a started tool.
     pub fn add(&mut self, status: ToolStatus, group: Option<Group>) {
         self.all.push(Tool { status, group });
     }
 
-    /// What clients see.
+    /// The status of all tools.
     pub fn status(&self) -> Vec<ToolStatus> {
         self.all.iter().map(|tool| tool.status.clone()).collect()
     }
@@ -47,12 +47,12 @@ impl Tools {
         self.all.iter().find(|tool| tool.status.id == id)
     }
 
-    /// Running ones.
+    /// The running tools.
     pub fn running(&self) -> impl Iterator<Item = &Tool> {
         self.all.iter().filter(|tool| tool.status.ended.is_none())
     }
 
-    /// Sessions of the running tools: each leads one, so the number is its pid.
+    /// The session ids of the running tools. Each tool leads its session, so the id is its pid.
     pub fn sessions(&self) -> HashSet<i32> {
         self.running().map(|tool| tool.status.pid).collect()
     }
@@ -66,7 +66,8 @@ impl Tools {
             .collect()
     }
 
-    /// A child was reaped; if it was a tool, whatever it left behind is killed.
+    /// Handles a reaped child. If it was a tool, kills its remaining descendants and returns its
+    /// status.
     pub fn note_end(&mut self, pid: i32, exit: Exit, at_ns: u64) -> Option<ToolStatus> {
         let tool = self
             .all
@@ -89,19 +90,19 @@ impl Tools {
         Some(status)
     }
 
-    /// A client has seen the end of this tool.
+    /// Removes a tool whose exit a client has acknowledged.
     pub fn forget(&mut self, id: u64) {
-        if let Some(place) = self.all.iter().position(|tool| tool.status.id == id) {
-            self.all.remove(place).forget();
+        if let Some(index) = self.all.iter().position(|tool| tool.status.id == id) {
+            self.all.remove(index).forget();
         }
     }
 
-    /// The guard ends: everything of every running tool is killed.
+    /// Kills all running tools and their descendants, at guard shutdown.
     pub fn kill_all(&self) {
         self.running().for_each(Tool::kill_all);
     }
 
-    /// Removes every control group of a tool; the guard ends.
+    /// Removes all tools' control groups, at guard shutdown.
     pub fn remove_groups(&mut self) {
         self.all.drain(..).for_each(Tool::forget);
     }
@@ -110,8 +111,8 @@ impl Tools {
 impl Tool {
     /// SIGKILL to the tool and everything it started.
     pub fn kill_all(&self) {
-        // A child just forked has not joined its group or session yet. While it is not reaped its number
-        // is its own; afterwards it may be anybody's.
+        // A newly forked child has not joined its group or session yet, so signal it directly. That
+        // is safe only until it is reaped, after which its pid may be reused.
         if self.status.ended.is_none()
             && let Some(pid) = rustix::process::Pid::from_raw(self.status.pid)
             && let Err(error) = rustix::process::kill_process(pid, rustix::process::Signal::KILL)
@@ -132,7 +133,7 @@ impl Tool {
                 .iter()
                 .filter(|process| process.session == self.status.pid)
                 .for_each(Process::kill),
-            Err(error) => log_line!("could not look for processes of a tool: {error}"),
+            Err(error) => log_line!("could not scan for the processes of a tool: {error}"),
         }
     }
 

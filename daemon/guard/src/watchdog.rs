@@ -1,9 +1,9 @@
-//! The kernel's or the hardware's watchdog: resets the host if even the guard cannot run.
+//! The kernel or hardware watchdog, which resets the host if even the guard cannot run.
 //!
-//! Opened by the first lease, fed by each deadline that moves forward and by nothing else, closed
-//! in order (magic close `V`) only when the process set is verified empty [hazards C7]. So the
-//! reset comes one device timeout after the last renewal at the latest: the timeout must be below
-//! the lease's length.
+//! The device is opened at the first lease and fed only when the deadline moves forward. It is
+//! disarmed (magic close `V`) only after a kill of the process set is verified. The reset therefore
+//! comes at most one device timeout after the last renewal, so the timeout must be shorter than the
+//! lease.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -17,7 +17,7 @@ use crate::log_line;
 use crate::protocol::Granted;
 use crate::sys;
 
-/// The device, open only while there is a lease.
+/// The watchdog device, which is open only while a lease is held.
 #[derive(Debug)]
 pub struct Watchdog {
     path: Option<PathBuf>,
@@ -27,7 +27,7 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Opens nothing yet.
+    /// Creates the watchdog without opening the device.
     pub fn new(path: Option<PathBuf>, timeout_seconds: i32) -> Self {
         let problem = path
             .as_ref()
@@ -41,7 +41,7 @@ impl Watchdog {
         }
     }
 
-    /// What clients are told.
+    /// The watchdog's status as reported to clients.
     pub fn granted(&self) -> Granted {
         match (&self.path, &self.problem) {
             (None, _) => Granted::NotWanted,
@@ -50,7 +50,7 @@ impl Watchdog {
         }
     }
 
-    /// The lease was extended.
+    /// Feeds the watchdog after a lease extension, opening the device if necessary.
     pub fn feed(&mut self) {
         let Some(path) = &self.path else { return };
         if self.device.is_none() {
@@ -60,23 +60,23 @@ impl Watchdog {
                 .open(path);
             match opened {
                 Ok(device) => self.device = Some(self.prepared(device)),
-                Err(error) => return self.note(format!("could not open it: {error}")),
+                Err(error) => return self.note(format!("could not open the device: {error}")),
             }
         }
         if let Some(device) = &mut self.device {
             match device.write_all(b"\0") {
                 Ok(()) => self.problem = None,
-                Err(error) => self.note(format!("could not feed it: {error}")),
+                Err(error) => self.note(format!("could not feed the device: {error}")),
             }
         }
     }
 
-    /// Nobody is left who could accept a write.
+    /// Disarms the watchdog. Call this only when no process can accept a write.
     pub fn disarm(&mut self) {
         if let Some(mut device) = self.device.take()
             && let Err(error) = device.write_all(b"V")
         {
-            self.note(format!("could not close it in order: {error}"));
+            self.note(format!("could not disarm the device: {error}"));
         }
     }
 
@@ -84,12 +84,12 @@ impl Watchdog {
         if self.timeout_seconds > 0
             && !sys::set_watchdog_timeout(device.as_fd(), self.timeout_seconds)
         {
-            log_line!("watchdog: the device kept its own timeout");
+            log_line!("watchdog: could not set the timeout; the device keeps its current one");
         }
         device
     }
 
-    /// Logged when it changes: feeding happens many times a second.
+    /// Logs a problem only when it changes, because the device is fed many times a second.
     fn note(&mut self, problem: String) {
         if self.problem.as_ref() != Some(&problem) {
             log_line!("watchdog: {problem}");

@@ -1,4 +1,4 @@
-//! The guard's own end: SIGTERM, and nobody of ours left behind.
+//! Guard shutdown on SIGTERM, which leaves no child process behind.
 
 use nix::sys::signal::Signal as NixSignal;
 use rustix::process::{Pid, Signal, kill_process};
@@ -9,7 +9,7 @@ use crate::log_line;
 
 use super::Guard;
 
-/// How long an ending guard waits for an immediate stop before it kills.
+/// How long the guard waits for PostgreSQL's immediate shutdown before killing it.
 const ENDING_GRACE_NS: u64 = 1_000_000_000;
 
 impl Guard {
@@ -17,7 +17,7 @@ impl Guard {
         while let Ok(Some(signal)) = self.signals.read_signal() {
             let number = signal.ssi_signo.cast_signed();
             if number == NixSignal::SIGTERM as i32 && self.ending_since.is_none() {
-                log_line!("SIGTERM: the guard ends");
+                log_line!("received SIGTERM, shutting down the guard");
                 self.begin_ending();
             }
         }
@@ -26,7 +26,7 @@ impl Guard {
     fn begin_ending(&mut self) {
         self.ending_since = Some(clock::boottime_ns());
         let postmaster = self.set.as_ref().and_then(|set| set.postmaster);
-        if let Some(pid) = postmaster.and_then(|it| Pid::from_raw(it.pid)) {
+        if let Some(pid) = postmaster.and_then(|process| Pid::from_raw(process.pid)) {
             let _ = kill_process(pid, Signal::QUIT);
         }
         for tool in self.tools.running() {
@@ -36,7 +36,7 @@ impl Guard {
         }
     }
 
-    /// The guard is ending: no more starts.
+    /// Whether the guard is shutting down, and so starts no more processes.
     pub(crate) fn is_ending(&self) -> bool {
         self.ending_since.is_some()
     }
@@ -58,13 +58,13 @@ impl Guard {
         self.killing.is_none() && self.tools.running().next().is_none()
     }
 
-    /// Ends in order: nobody of ours is left.
+    /// Removes the control groups and the socket. No child process is left at this point.
     pub fn close(mut self) {
         self.tools.remove_groups();
         if let Some(groups) = self.groups.take() {
             groups.remove();
         }
         let _ = std::fs::remove_file(&self.arguments.socket);
-        log_line!("ended");
+        log_line!("the guard has shut down");
     }
 }

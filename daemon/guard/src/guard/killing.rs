@@ -1,4 +1,4 @@
-//! A kill, begun, stepped and finished by the guard's loop.
+//! Starts, advances and completes a kill from the guard's event loop.
 
 use crate::census;
 use crate::clock;
@@ -10,16 +10,17 @@ use crate::server::ClientId;
 
 use super::Guard;
 
-/// Strikes without a pause in between: stop, kill, and two looks that find nobody.
+/// Kill rounds per step, without a pause: one to stop, one to kill and two that find no process.
 const STRIKES_A_STEP: u32 = 4;
 
 impl Guard {
-    /// A kill nobody ordered.
+    /// Starts a kill that no client requested.
     pub(super) fn begin_kill(&mut self, cause: Cause, scope: Scope) {
         self.begin_kill_for(cause, scope, None);
     }
 
-    /// The kill first, every word about it afterwards. `waiting` is answered when it is verified.
+    /// Starts a kill, and only then logs and publishes it. `waiting` gets its reply once the kill
+    /// is verified.
     pub(crate) fn begin_kill_for(
         &mut self,
         cause: Cause,
@@ -39,7 +40,7 @@ impl Guard {
         match &mut self.killing {
             Some(killing) => {
                 killing.widen(scope, set_id, groups);
-                // Whoever asks for what is done already is told by the next step.
+                // If the kill was already reported, the next step replies to the new client.
                 killing.is_told &= waiting.is_none();
                 killing.waiting.extend(waiting);
             }
@@ -50,26 +51,30 @@ impl Guard {
             }
         }
         if scope == Scope::Everything {
-            // It would stay readable, and the loop would never sleep while somebody refuses to die.
+            // An expired timer stays readable, so the loop would spin for as long as a process
+            // survives.
             self.stop_timer();
         }
         self.step_kill();
         if self.killing.is_none() && is_sweep {
             return;
         }
-        log_line!("kill of set {set_id:?}: {text}");
+        match set_id {
+            Some(id) => log_line!("killing process set {id}: {text}"),
+            None => log_line!("killing PostgreSQL processes: {text}"),
+        }
         self.publish(&Event::KillBegan {
             set_id,
             reason: text,
         });
     }
 
-    /// A few strikes, or the end of the kill.
+    /// Runs a few kill rounds, and completes the kill if no process is left.
     pub(super) fn step_kill(&mut self) {
         let Some(mut killing) = self.killing.take() else {
             return;
         };
-        let mut found = Found::LookAgain;
+        let mut progress = Found::LookAgain;
         if killing.is_group_dying(self.groups.as_ref()) {
             killing.strike_newcomers(self.groups.as_ref());
             if !killing.is_told && killing.is_harmless(self.groups.as_ref()) {
@@ -80,16 +85,16 @@ impl Guard {
             return;
         }
         for _ in 0..STRIKES_A_STEP {
-            let census = if killing.is_quick() {
+            let scan = if killing.is_quick() {
                 census::take_quickly(&self.directories())
             } else {
                 self.census()
             };
-            // A look that failed proves nothing: the next step looks again.
-            found = census.map_or(Found::Dying, |census| {
-                killing.strike(&census, self.groups.as_ref())
+            // A failed scan proves nothing, so the next step scans again.
+            progress = scan.map_or(Found::Dying, |scan| {
+                killing.strike(&scan, self.groups.as_ref())
             });
-            if found != Found::LookAgain {
+            if progress != Found::LookAgain {
                 break;
             }
         }
@@ -98,14 +103,14 @@ impl Guard {
                 .set
                 .as_ref()
                 .is_some_and(|set| set.postmaster.is_some());
-        if found == Found::Nobody && !must_be_reaped {
+        if progress == Found::Nobody && !must_be_reaped {
             self.finish_kill(killing);
         } else {
             self.killing = Some(killing);
         }
     }
 
-    /// Told once, as soon as it is true; the set may not be empty yet.
+    /// Reports the kill as soon as no process can run any more. The set may not be empty yet.
     fn tell_killed(&mut self, killing: &mut Killing) {
         killing.is_told = true;
         if killing.scope == Scope::Everything {
@@ -143,7 +148,7 @@ impl Guard {
             self.path_directory = Identity::of(&self.arguments.data_dir).ok();
         }
         if let Some(set) = ended {
-            log_line!("set {} is empty", set.id);
+            log_line!("process set {} is empty", set.id);
             self.publish(&Event::SetEmpty { set_id: set.id });
         }
         self.set_timer();

@@ -1,8 +1,8 @@
-//! The guard itself: its state and its one loop.
+//! The guard's state and event loop.
 //!
-//! Each wake-up looks at the deadline before anything else, and again after waiting: the timer is
-//! what wakes the guard, the comparison is what decides. A kill is stepped by the loop, so that
-//! clients are answered while a process refuses to die. Orders of clients are in `orders`.
+//! Each iteration checks the deadline first, and again after waiting: the timer only wakes the
+//! loop, and the clock comparison decides. The loop advances a kill step by step, so clients are
+//! still served while a process is slow to die. Client requests are handled in `requests`.
 
 mod ending;
 mod killing;
@@ -35,32 +35,33 @@ use crate::startup::Locks;
 use crate::tools::Tools;
 use crate::watchdog::Watchdog;
 
-/// Pause between two strikes: short against K_hard, long enough not to starve the dying.
+/// The pause between kill steps: short relative to the lease's kill margin (`stop_hard`), but long
+/// enough to give exiting processes CPU time.
 const STRIKE_PAUSE: Duration = Duration::from_millis(1);
 
 /// Time for PostgreSQL's log collector to write the postmaster's last messages, which explain a failed start.
 const DRAIN_NS: u64 = 300_000_000;
 
-/// What the system granted this guard; fixed at its start.
+/// The privileges and capabilities that the guard obtained at startup.
 #[derive(Debug, Clone)]
 pub struct Privileges {
-    /// This boot.
+    /// The id of the current boot.
     pub boot_id: String,
-    /// SCHED_FIFO.
+    /// Whether SCHED_FIFO is in effect.
     pub real_time_priority: Granted,
-    /// mlockall.
+    /// Whether `mlockall` succeeded.
     pub memory_lock: Granted,
-    /// oom_score_adj.
+    /// Whether `oom_score_adj` could be lowered.
     pub oom_protection: Granted,
-    /// Timer slack.
+    /// Whether the timer slack could be reduced.
     pub timer_slack: Granted,
-    /// Control group.
+    /// Whether a control group is available.
     pub cgroup: Granted,
-    /// Order to verified, one child.
+    /// The measured time to kill one child and verify it.
     pub kill_latency: Option<Duration>,
 }
 
-/// Everything the guard knows.
+/// The guard's state.
 #[derive(Debug)]
 pub struct Guard {
     pub(crate) arguments: Arguments,
@@ -70,16 +71,17 @@ pub struct Guard {
     pub(crate) locks: Locks,
     pub(crate) tools: Tools,
     pub(crate) set: Option<ProcessSet>,
-    /// The data directory as the current set was started in.
+    /// The data directory in which the current process set was started.
     pub(crate) set_directory: Option<Identity>,
-    /// What the data directory's path leads to; looked up only while no set depends on the answer.
+    /// The directory that the data directory path resolves to. Refreshed only while no process set
+    /// depends on it.
     pub(crate) path_directory: Option<Identity>,
     pub(crate) burnt: Burnt,
     pub(crate) killing: Option<Killing>,
     pub(crate) last_exit: Option<PostmasterExit>,
     pub(crate) last_kill: Option<KillReport>,
     pub(crate) last_id: u64,
-    /// The census answered to `Status` while our postmaster runs, and when it was taken.
+    /// The cached process scan that answers `Status` while the postmaster is running.
     pub(crate) last_census: Option<LastCensus>,
     pub(crate) watchdog: Watchdog,
     pub(crate) server: Option<Server>,
@@ -90,7 +92,7 @@ pub struct Guard {
     timer: OwnedFd,
 }
 
-/// A census that is good enough for a server that runs anyway.
+/// A cached process scan. It may be stale, which is acceptable while the server is running.
 #[derive(Debug, Clone)]
 pub(crate) struct LastCensus {
     pub(crate) taken_ns: u64,
@@ -100,10 +102,11 @@ pub(crate) struct LastCensus {
 }
 
 impl Guard {
-    /// Puts the parts together; serves nobody yet.
+    /// Creates the guard without serving clients yet.
     ///
     /// # Errors
-    /// The timer could not be made.
+    ///
+    /// The timer could not be created.
     pub fn new(
         arguments: Arguments,
         privileges: Privileges,
@@ -141,8 +144,9 @@ impl Guard {
         })
     }
 
-    /// Kills what an earlier guard left, for at most `limit`; what is left then is killed while
-    /// serving, and nothing is called empty before.
+    /// Kills the processes left by a previous guard, waiting for at most `limit`. After that the
+    /// kill continues while clients are served, and the set is not reported as empty until it
+    /// completes.
     pub fn kill_left_over(&mut self, limit: Duration) {
         let end_ns = clock::boottime_ns() + clock::nanoseconds(limit);
         self.begin_kill(Cause::LeftOver, Scope::Everything);
@@ -153,7 +157,7 @@ impl Guard {
         }
     }
 
-    /// Serves until SIGTERM has been obeyed.
+    /// Serves clients until a shutdown requested by SIGTERM is complete.
     pub fn run(&mut self, server: Server) {
         self.server = Some(server);
         loop {
@@ -163,7 +167,7 @@ impl Guard {
                 return;
             }
             let pause = match (&self.killing, self.ending_since) {
-                // Nobody can do harm any more: the kernel needs the processor.
+                // No process can run any more, so leave the CPU to the kernel's cleanup.
                 (Some(killing), _) if killing.is_told => Some(STRIKE_PAUSE * 5),
                 (Some(_), _) => Some(STRIKE_PAUSE),
                 (None, Some(_)) => Some(STRIKE_PAUSE * 10),
@@ -181,13 +185,13 @@ impl Guard {
     fn serve(&mut self) {
         let received = self.server.as_mut().map(Server::turn).unwrap_or_default();
         for received in received {
-            // A deadline may pass while a long queue of requests is worked off.
+            // The deadline may pass while a long queue of requests is processed.
             self.check_deadline();
             self.obey(received);
         }
     }
 
-    /// Sleeps until something happens, or for `pause`.
+    /// Sleeps until an event occurs or `pause` elapses.
     fn wait_for(&self, pause: Option<Duration>) {
         let mut list = vec![
             PollFd::from_borrowed_fd(self.timer.as_fd(), PollFlags::IN),
@@ -197,11 +201,11 @@ impl Guard {
             server.watch(&mut list);
         }
         let pause = pause.and_then(|pause| Timespec::try_from(pause).ok());
-        // An interrupted wait is a wake-up like any other.
+        // An interrupted wait is treated as a normal wake-up.
         let _ = poll(&mut list, pause.as_ref());
     }
 
-    /// Kills if the set's time is over.
+    /// Starts a kill if the process set's deadline has passed.
     pub(crate) fn check_deadline(&mut self) {
         let Some(armed) = self.set.as_ref().and_then(|set| set.armed) else {
             return;
@@ -219,7 +223,7 @@ impl Guard {
         }
     }
 
-    /// Makes the timer fire at the set's deadline, or never.
+    /// Sets the timer to the process set's deadline, or disarms it if there is none.
     pub(crate) fn set_timer(&self) {
         let at_ns = self
             .set
@@ -248,7 +252,7 @@ impl Guard {
         }
     }
 
-    /// Looks at everybody who could write to the data directory.
+    /// Scans for all processes that could write to the data directory.
     pub(crate) fn census(&self) -> io::Result<Census> {
         census::take(
             self.groups.as_ref(),
@@ -258,17 +262,18 @@ impl Guard {
         )
     }
 
-    /// The data directory under its path and under the set's own inode, which may have moved.
+    /// The directory at the data directory path, and the one that the set was started in, which may
+    /// have been moved.
     fn directories(&self) -> Vec<Identity> {
         let mut directories: Vec<Identity> = self.set_directory.into_iter().collect();
         directories.extend(
             self.path_directory
-                .filter(|it| Some(*it) != self.set_directory),
+                .filter(|identity| Some(*identity) != self.set_directory),
         );
         directories
     }
 
-    /// Collects every child that ended, orphans included.
+    /// Reaps all exited children, including adopted orphans.
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             let pid = pid.as_raw_nonzero().get();
@@ -286,7 +291,7 @@ impl Guard {
             if is_postmaster {
                 self.note_postmaster_exit(pid, exit, at_ns);
             } else if let Some(ended) = self.tools.note_end(pid, exit, at_ns) {
-                log_line!("tool {} (pid {pid}) ended: {exit:?}", ended.id);
+                log_line!("tool {} (pid {pid}) {exit}", ended.id);
                 self.publish(&Event::ToolExited(ended));
             }
         }
@@ -308,7 +313,7 @@ impl Guard {
         }
     }
 
-    /// The children of a postmaster must not outlive it: a computing one goes on committing.
+    /// The postmaster's children must not outlive it, because a busy backend would keep committing.
     fn note_postmaster_exit(&mut self, pid: i32, exit: Exit, at_ns: u64) {
         let Some(set) = &mut self.set else { return };
         set.postmaster = None;
@@ -340,10 +345,10 @@ impl Guard {
         } else if let Some(killing) = &mut self.killing {
             killing.widen(Scope::Everything, Some(ended.set_id), self.groups.as_ref());
         }
-        log_line!("postmaster {pid} of set {} ended: {exit:?}", ended.set_id);
+        log_line!("postmaster {pid} of process set {} {exit}", ended.set_id);
     }
 
-    /// A number no set and no tool of this boot had before.
+    /// Returns an id that no process set or tool has had since boot.
     pub(crate) fn fresh_id(&mut self) -> u64 {
         self.last_id = clock::boottime_ns().max(self.last_id + 1);
         self.last_id

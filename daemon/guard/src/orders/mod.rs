@@ -1,5 +1,5 @@
-//! What clients may order, and when it is refused. Each order is checked completely before
-//! anything changes; every refusal has a code and a sentence.
+//! Handles client requests. Each request is fully validated before anything changes, and every
+//! refusal has a code and a message.
 
 mod start;
 mod status;
@@ -27,7 +27,7 @@ fn refuse<T>(code: RefusalCode, message: impl Into<String>) -> Result<T, Refusal
 }
 
 impl Guard {
-    /// Does what one line asks, and answers it (a kill is answered when it is verified).
+    /// Executes one request and replies. The reply to a kill is sent once the kill is verified.
     pub(crate) fn obey(&mut self, received: Received) {
         let client = received.client;
         match received.line {
@@ -42,7 +42,7 @@ impl Guard {
         }
     }
 
-    /// None: the answer comes later.
+    /// Returns `None` if the reply is deferred.
     fn carry_out(
         &mut self,
         client: ClientId,
@@ -57,8 +57,8 @@ impl Guard {
                 }
                 Ok(Answer::Subscribed)
             }
-            Request::StartPostmaster(order) => self.start_postmaster(&order),
-            Request::Arm(wanted) => self.arm(wanted),
+            Request::StartPostmaster(start) => self.start_postmaster(&start),
+            Request::Arm(requested) => self.arm(requested),
             Request::Stop { set_id, mode } => self.stop(set_id, mode),
             Request::Reload { set_id } => self.signal_postmaster(set_id, Signal::HUP),
             Request::Promote { set_id, epoch } => self.promote(set_id, epoch),
@@ -72,7 +72,7 @@ impl Guard {
                 self.begin_kill_for(Cause::Foreign, Scope::Foreign, Some((client, id)));
                 return None;
             }
-            Request::RunTool(order) => self.run_tool(order),
+            Request::RunTool(start) => self.run_tool(start),
             Request::StopTool { id, how } => self.stop_tool(id, how),
             Request::AcknowledgeTool { id } => self.acknowledge_tool(id),
             Request::Status => Ok(Answer::Status(Box::new(self.status()))),
@@ -81,7 +81,7 @@ impl Guard {
 
     fn hello(&mut self, version: u32) -> Result<Answer, Refusal> {
         if version != VERSION {
-            let message = format!("this guard speaks version {VERSION}, not {version}");
+            let message = format!("the guard uses protocol version {VERSION}, not {version}");
             return refuse(RefusalCode::WrongVersion, message);
         }
         let granted = self.privileges.clone();
@@ -106,7 +106,7 @@ impl Guard {
         })))
     }
 
-    /// None when the guard already is the user.
+    /// The account that children switch to, or `None` if the guard already runs as that user.
     fn account_to_become(&self) -> Option<&crate::privileges::Account> {
         nix::unistd::Uid::effective()
             .is_root()
@@ -118,36 +118,36 @@ impl Guard {
             return refuse(RefusalCode::NoSuchSet, "there is no process set");
         };
         if set.id != set_id {
-            let message = format!("the current set is {}, not {set_id}", set.id);
+            let message = format!("the current process set is {}, not {set_id}", set.id);
             return refuse(RefusalCode::NoSuchSet, message);
         }
         Ok(set)
     }
 
-    fn arm(&mut self, wanted: Arm) -> Result<Answer, Refusal> {
-        let (burnt, is_killing) = (self.burnt, self.killing.is_some());
-        let set = self.current_set(wanted.set_id)?;
+    fn arm(&mut self, requested: Arm) -> Result<Answer, Refusal> {
+        let (fenced, is_killing) = (self.burnt, self.killing.is_some());
+        let set = self.current_set(requested.set_id)?;
         let before = set.armed;
         if set.postmaster.is_none() {
-            return refuse(RefusalCode::NoPostmaster, "the postmaster is gone");
+            return refuse(RefusalCode::NoPostmaster, "the postmaster has exited");
         }
-        let armed = process_set::arm(set, burnt, wanted, clock::boottime_ns())?;
+        let armed = process_set::arm(set, fenced, requested, clock::boottime_ns())?;
         if before.is_none() && is_killing {
-            // A standby that is being killed gets no lease any more.
+            // A standby that is being killed must not get a lease.
             set.armed = None;
-            return refuse(RefusalCode::Killing, "a kill is under way");
+            return refuse(RefusalCode::Killing, "a kill is in progress");
         }
         if before != Some(armed) {
             self.set_timer();
             self.watchdog.feed();
         }
         if before.is_none() {
-            log_line!("set {}: armed for epoch {}", armed.set_id, armed.epoch);
+            log_line!("process set {}: armed for epoch {}", armed.set_id, armed.epoch);
         }
         Ok(Answer::Armed(armed))
     }
 
-    /// An immediate stop burns the epoch: a lease must not be extended behind it.
+    /// An immediate stop fences the epoch, so that its lease cannot be extended afterwards.
     fn stop(&mut self, set_id: u64, mode: StopMode) -> Result<Answer, Refusal> {
         match mode {
             StopMode::Fast => self.signal_postmaster(set_id, Signal::INT),
@@ -161,28 +161,28 @@ impl Guard {
         }
     }
 
-    /// Without a deadline in force a promotion would make a primary that nobody ends.
+    /// A promotion requires an armed deadline. Otherwise nothing would stop the new primary.
     fn promote(&mut self, set_id: u64, epoch: u64) -> Result<Answer, Refusal> {
-        let burnt = self.burnt.highest();
+        let fenced = self.burnt.highest();
         let now_ns = clock::boottime_ns();
         match self.current_set(set_id)?.armed {
             Some(armed) if armed.epoch == epoch && armed.kill_at_ns > now_ns => {}
             Some(_) | None => {
-                let message = format!("the set is not armed for epoch {epoch}");
+                let message = format!("the process set is not armed for epoch {epoch}");
                 return refuse(RefusalCode::NotArmed, message);
             }
         }
-        if burnt >= Some(epoch) {
-            return refuse(RefusalCode::EpochBurnt, format!("epoch {epoch} is over"));
+        if fenced >= Some(epoch) {
+            return refuse(RefusalCode::EpochBurnt, format!("epoch {epoch} is fenced"));
         }
         self.signal_postmaster(set_id, Signal::USR1)
     }
 
     fn hasten(&mut self, set_id: u64, pid: i32) -> Result<Answer, Refusal> {
-        let postmaster = self.current_set(set_id)?.postmaster.map(|it| it.pid);
+        let postmaster = self.current_set(set_id)?.postmaster.map(|process| process.pid);
         let parent = processes::read(pid).map(|process| process.parent);
         if parent.is_none() || parent != postmaster {
-            let message = format!("process {pid} is no child of the postmaster");
+            let message = format!("process {pid} is not a child of the postmaster");
             return refuse(RefusalCode::NotOurs, message);
         }
         processes::prefer(pid, NICE);
@@ -191,9 +191,9 @@ impl Guard {
 
     fn signal_postmaster(&mut self, set_id: u64, signal: Signal) -> Result<Answer, Refusal> {
         let Some(postmaster) = self.current_set(set_id)?.postmaster else {
-            return refuse(RefusalCode::NoPostmaster, "the postmaster is gone");
+            return refuse(RefusalCode::NoPostmaster, "the postmaster has exited");
         };
-        // Our child, not yet reaped: the number is still its own.
+        // The postmaster is an unreaped child, so its pid cannot have been reused.
         send(postmaster.pid, signal)?;
         Ok(Answer::Signalled {
             pid: postmaster.pid,
@@ -207,12 +207,12 @@ fn send(pid: i32, signal: Signal) -> Result<(), Refusal> {
         .or_else(|error| {
             refuse(
                 RefusalCode::SignalFailed,
-                format!("signal not sent: {error}"),
+                format!("could not send the signal: {error}"),
             )
         })
 }
 
-/// Where a guard keeps its lock: beside the socket.
+/// The path of the guard's lock file, next to its socket.
 pub fn lock_path(socket: &Path) -> std::path::PathBuf {
     let mut name = socket.as_os_str().to_owned();
     name.push(".lock");

@@ -1,4 +1,4 @@
-//! The order to start a postmaster, and all that refuses it.
+//! Validates and executes the request to start a postmaster.
 
 use rustix::process::Signal;
 
@@ -14,9 +14,9 @@ use crate::sys::{self, ChildPlan};
 use super::refuse;
 
 impl Guard {
-    pub(super) fn start_postmaster(&mut self, order: &StartPostmaster) -> Result<Answer, Refusal> {
+    pub(super) fn start_postmaster(&mut self, request: &StartPostmaster) -> Result<Answer, Refusal> {
         self.refuse_start_now()?;
-        let directory = self.checked_directory(order)?;
+        let directory = self.checked_directory(request)?;
         if let Err(message) = self
             .locks
             .lock_directory(&self.arguments.data_dir, directory)
@@ -25,16 +25,16 @@ impl Guard {
         }
         self.path_directory = Some(directory);
         match self.census() {
-            Ok(census) if census.is_empty() => {}
-            Ok(census) => {
-                let found: Vec<i32> = census
+            Ok(scan) if scan.is_empty() => {}
+            Ok(scan) => {
+                let pids: Vec<String> = scan
                     .own
                     .iter()
-                    .chain(&census.foreign)
-                    .chain(&census.of_tools)
-                    .map(|process| process.pid)
+                    .chain(&scan.foreign)
+                    .chain(&scan.of_tools)
+                    .map(|process| process.pid.to_string())
                     .collect();
-                let message = format!("processes of this PostgreSQL are still there: {found:?}");
+                let message = format!("PostgreSQL processes are still running in the data directory: {}", pids.join(", "));
                 return refuse(RefusalCode::SetNotEmpty, message);
             }
             Err(error) => {
@@ -43,10 +43,10 @@ impl Guard {
             }
         }
         let plan = ChildPlan::new(
-            &order.program,
-            &order.args,
-            &order.env,
-            &order.output,
+            &request.program,
+            &request.args,
+            &request.env,
+            &request.output,
             self.account_to_become(),
             mutants::instead(Mutant::NoDeathSignal, Signal::CONT, Signal::QUIT),
         );
@@ -74,64 +74,64 @@ impl Guard {
         self.set_directory = Some(directory);
         self.set_timer();
         log_line!(
-            "set {set_id}: postmaster {pid} started ({})",
-            order.program.display()
+            "process set {set_id}: postmaster {pid} started ({})",
+            request.program.display()
         );
         Ok(Answer::Started { set_id, postmaster })
     }
 
     fn refuse_start_now(&self) -> Result<(), Refusal> {
         if self.is_ending() {
-            return refuse(RefusalCode::Ending, "the guard is ending");
+            return refuse(RefusalCode::Ending, "the guard is shutting down");
         }
         if let Some(killing) = &self.killing {
-            let message = format!("a kill is under way ({})", killing.cause.text());
+            let message = format!("a kill is in progress ({})", killing.cause.text());
             return refuse(RefusalCode::Killing, message);
         }
         match &self.set {
             Some(set) => refuse(
                 RefusalCode::SetNotEmpty,
-                format!("set {} is running", set.id),
+                format!("process set {} is running", set.id),
             ),
             None => Ok(()),
         }
     }
 
-    /// The directory the caller means, the one on disk and the one this guard is for are the same,
-    /// and what starts in it starts as a standby.
-    fn checked_directory(&self, order: &StartPostmaster) -> Result<Identity, Refusal> {
+    /// Checks that the requested directory, the one on disk and the guard's own data directory are
+    /// the same, and that the server will start as a standby.
+    fn checked_directory(&self, request: &StartPostmaster) -> Result<Identity, Refusal> {
         let own = &self.arguments.data_dir;
         let wrong = |message| refuse(RefusalCode::WrongDataDirectory, message);
-        let found = match (Identity::of(&order.data_dir), Identity::of(own)) {
-            (Ok(theirs), Ok(ours)) if theirs == ours => ours,
+        let found = match (Identity::of(&request.data_dir), Identity::of(own)) {
+            (Ok(requested), Ok(configured)) if requested == configured => configured,
             (Ok(_), Ok(_)) => {
                 return wrong(format!(
                     "{} is not this guard's data directory {}",
-                    order.data_dir.display(),
+                    request.data_dir.display(),
                     own.display()
                 ));
             }
             (Err(error), _) | (_, Err(error)) => {
                 return wrong(format!(
-                    "could not look at {}: {error}",
-                    order.data_dir.display()
+                    "could not stat {}: {error}",
+                    request.data_dir.display()
                 ));
             }
         };
-        let meant = Identity {
-            dev: order.data_dir_dev,
-            ino: order.data_dir_ino,
+        let expected = Identity {
+            dev: request.data_dir_dev,
+            ino: request.data_dir_ino,
         };
-        if meant != found {
+        if expected != found {
             return wrong(format!(
                 "the data directory is device {} inode {}, not device {} inode {}",
-                found.dev, found.ino, meant.dev, meant.ino
+                found.dev, found.ino, expected.dev, expected.ino
             ));
         }
         let signal = own.join("standby.signal");
-        if !std::fs::symlink_metadata(&signal).is_ok_and(|facts| facts.is_file()) {
+        if !std::fs::symlink_metadata(&signal).is_ok_and(|metadata| metadata.is_file()) {
             let message = format!(
-                "{} is missing: every start is a standby start",
+                "{} is missing: PostgreSQL must always start as a standby",
                 signal.display()
             );
             return refuse(RefusalCode::NoStandbySignal, message);

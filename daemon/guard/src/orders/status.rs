@@ -1,4 +1,4 @@
-//! What the guard answers about itself, and how fresh that is.
+//! Builds the reply to a `Status` request.
 
 use crate::clock;
 use crate::guard::{Guard, LastCensus};
@@ -6,8 +6,8 @@ use crate::process_set::ProcessSet;
 use crate::processes::Identity;
 use crate::protocol::Status;
 
-/// While our postmaster runs, everybody's `/proc` is read no more often than this: it is the
-/// guard's only cost, and "empty" is never answered from it.
+/// The minimum interval between `/proc` scans while the postmaster is running. Scanning is the
+/// guard's only significant cost. A cached scan is never used to report an empty set.
 const CENSUS_EVERY_NS: u64 = 2_000_000_000;
 
 impl Guard {
@@ -17,9 +17,9 @@ impl Guard {
         }
         let is_killed = self.killing.as_ref().is_some_and(|killing| killing.is_told);
         let (processes, is_empty, not_verified, foreign) = match self.recent_census() {
-            // The kernel clears up; it is asked again when it is done.
+            // The kernel is still cleaning up, and the client will ask again afterwards.
             None if is_killed => (0, false, None, Vec::new()),
-            // The postmaster runs, so "empty" is no question.
+            // The postmaster is running, so the set cannot be empty.
             Some(recent) => (recent.own, false, None, recent.foreign),
             None => self.fresh_census(),
         };
@@ -40,7 +40,7 @@ impl Guard {
 }
 
 impl Guard {
-    /// The last census, if our postmaster has been running since and it is recent.
+    /// The cached scan, if it is recent and the postmaster has been running since.
     fn recent_census(&self) -> Option<LastCensus> {
         let set = self.set.as_ref().filter(|_| self.killing.is_none())?;
         set.postmaster?;
@@ -50,21 +50,21 @@ impl Guard {
     }
 
     fn fresh_census(&mut self) -> (usize, bool, Option<String>, Vec<i32>) {
-        let census = match self.census() {
-            Ok(census) => census,
+        let scan = match self.census() {
+            Ok(scan) => scan,
             Err(error) => return (0, false, Some(error.to_string()), Vec::new()),
         };
         let is_quiet = self.set.is_none() && self.killing.is_none();
-        let foreign: Vec<i32> = census.foreign.iter().map(|process| process.pid).collect();
+        let foreign: Vec<i32> = scan.foreign.iter().map(|process| process.pid).collect();
         self.last_census = self.set.as_ref().map(|set| LastCensus {
             taken_ns: clock::boottime_ns(),
             set_id: set.id,
-            own: census.own.len(),
+            own: scan.own.len(),
             foreign: foreign.clone(),
         });
         (
-            census.own.len(),
-            is_quiet && census.is_empty(),
+            scan.own.len(),
+            is_quiet && scan.is_empty(),
             None,
             foreign,
         )

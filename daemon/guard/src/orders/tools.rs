@@ -1,4 +1,4 @@
-//! Orders about tools.
+//! Handles requests to run, stop and acknowledge tools.
 
 use rustix::process::Signal;
 
@@ -12,12 +12,12 @@ use crate::tools;
 use super::{refuse, send};
 
 impl Guard {
-    pub(super) fn run_tool(&mut self, order: RunTool) -> Result<Answer, Refusal> {
+    pub(super) fn run_tool(&mut self, request: RunTool) -> Result<Answer, Refusal> {
         if self.is_ending() {
-            return refuse(RefusalCode::Ending, "the guard is ending");
+            return refuse(RefusalCode::Ending, "the guard is shutting down");
         }
         if self.tools.running().count() >= tools::MOST_RUNNING {
-            let message = format!("{} tools run already", tools::MOST_RUNNING);
+            let message = format!("{} tools are already running", tools::MOST_RUNNING);
             return refuse(RefusalCode::TooManyTools, message);
         }
         let id = self.fresh_id();
@@ -34,10 +34,10 @@ impl Guard {
             None => None,
         };
         let plan = ChildPlan::new(
-            &order.program,
-            &order.args,
-            &order.env,
-            &order.output,
+            &request.program,
+            &request.args,
+            &request.env,
+            &request.output,
             self.account_to_become(),
             Signal::TERM,
         );
@@ -45,12 +45,12 @@ impl Guard {
         let pid = plan
             .and_then(|plan| sys::start_child(&plan, procs))
             .map_err(|error| failed(format!("could not fork: {error}")))?;
-        log_line!("tool {id}: {} is pid {pid}", order.program.display());
+        log_line!("tool {id}: started {} as pid {pid}", request.program.display());
         let started_ns = clock::boottime_ns();
         let status = ToolStatus {
             id,
             pid,
-            program: order.program,
+            program: request.program,
             started_ns,
             ended: None,
         };
@@ -64,7 +64,7 @@ impl Guard {
         };
         let pid = tool.status.pid;
         if tool.status.ended.is_some() {
-            // Idempotent: what was asked for is so already.
+            // Idempotent: the tool has already exited.
             return Ok(Answer::Signalled { pid });
         }
         match how {
@@ -77,7 +77,7 @@ impl Guard {
     pub(super) fn acknowledge_tool(&mut self, id: u64) -> Result<Answer, Refusal> {
         match self.tools.find(id) {
             Some(tool) if tool.status.ended.is_none() => {
-                refuse(RefusalCode::ToolRuns, format!("tool {id} still runs"))
+                refuse(RefusalCode::ToolRuns, format!("tool {id} is still running"))
             }
             Some(_) | None => {
                 self.tools.forget(id);
