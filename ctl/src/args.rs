@@ -1,4 +1,4 @@
-//! The command line, with its help texts.
+//! Command-line arguments and help text.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use crate::exit::CODES;
 use crate::time::parse_duration;
 
 const PLACES: &str = "\
-Where the members are: --endpoints, else CLUSTERCTL_ENDPOINTS, else the first file there is of
-~/.config/clusterctl.toml and /etc/clusterd/clusterctl.toml, else localhost:8009. Any member answers
-and forwards to the leader. Such a file looks like this, every key optional:
+Member addresses come from --endpoints, then CLUSTERCTL_ENDPOINTS, then the first existing file of
+~/.config/clusterctl.toml and /etc/clusterd/clusterctl.toml, and default to localhost:8009. Any
+member accepts commands and forwards changes to the leader. Example file (all keys are optional):
 
   endpoints = [\"db1.example:8009\", \"db2.example:8009\", \"db3.example:8009\"]
   token_file = \"/etc/clusterd/admin-token\"
@@ -22,29 +22,29 @@ and forwards to the leader. Such a file looks like this, every key optional:
 Data goes to stdout, everything else to stderr.
 ";
 
-/// The whole command line.
+/// The parsed command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "clusterctl",
     version,
-    about = "Looks at and steers a Matriarch cluster of PostgreSQL servers",
+    about = "Inspect and manage a Matriarch high-availability PostgreSQL cluster",
     after_help = format!("{PLACES}\n{CODES}"),
     max_term_width = 100,
     disable_help_subcommand = true
 )]
 pub struct Arguments {
-    /// What applies to every command.
+    /// Options shared by all commands.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What applies to every command.
+/// Options shared by all commands.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// gRPC addresses of members; the first that has a quorum is used
+    /// Connect to these members (gRPC addresses); the first one with a quorum is used
     #[arg(
         long,
         global = true,
@@ -54,7 +54,7 @@ pub struct Global {
         hide_env_values = true
     )]
     pub endpoints: Vec<String>,
-    /// How data is written
+    /// Set the output format
     #[arg(
         short,
         long,
@@ -64,115 +64,116 @@ pub struct Global {
         value_name = "FORMAT"
     )]
     pub output: Format,
-    /// Answers yes to the question that dangerous commands ask
+    /// Skip confirmation prompts
     #[arg(short, long, global = true)]
     pub yes: bool,
-    /// File with the token that changes need; the token itself may be in CLUSTERCTL_TOKEN
+    /// Read the admin token, required for changes, from this file (or set CLUSTERCTL_TOKEN)
     #[arg(long, global = true, value_name = "PATH")]
     pub token_file: Option<PathBuf>,
-    /// Talks TLS, and checks members with the certificates in this file (PEM)
+    /// Use TLS and verify members against the CA certificates in this file (PEM)
     #[arg(long, global = true, value_name = "PATH")]
     pub tls_ca: Option<PathBuf>,
-    /// Certificate (PEM) to show to members; needs --tls-key
+    /// Present this client certificate (PEM); requires --tls-key
     #[arg(long, global = true, value_name = "PATH", requires = "tls_key")]
     pub tls_cert: Option<PathBuf>,
-    /// Private key (PEM) of --tls-cert
+    /// Use this private key (PEM) with --tls-cert
     #[arg(long, global = true, value_name = "PATH", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
 }
 
-/// How data is written.
+/// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people
+    /// Human-readable text
     Table,
-    /// One JSON document
+    /// A JSON document
     Json,
-    /// One YAML document
+    /// A YAML document
     Yaml,
-    /// Tab-separated lines, the first names the columns
+    /// Tab-separated values with a header row
     Tsv,
 }
 
-/// What to do.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Members, one a line: role, state, timeline, positions, lag
+    /// List members with their role, state, timeline, LSNs and lag
     List(List),
-    /// Whether every member is consistent with the cluster, and if not, why
+    /// Show whether each member is consistent with the cluster, and if not, why
     Overview(Watch),
-    /// Members as a tree: who streams from whom
+    /// Show the replication topology as a tree
     Topology(Watch),
-    /// One screen for a bad night: primary, lease, tolerance, who could take over, why
+    /// Show cluster health: primary, lease, fault tolerance and failover candidates
     Status(Watch),
     /// Check that the cluster is ready for a failover, and show how to fix each problem
     Doctor,
     /// Check every member's data for corruption (page checksums, amcheck)
     Scrub(Scrub),
-    /// What would happen if the primary died now; of a member: why it is not promotable or in sync
+    /// Explain what would happen if the primary failed now, or why a member is not promotable or
+    /// not synchronous
     Explain(Explain),
-    /// What happened: epochs, requests, and why
+    /// Show the cluster history: epochs, requests and their reasons
     History(History),
-    /// The same as a stream, with who was behind it
+    /// Show or follow cluster events, including who caused them
     Events(Events),
-    /// Planned hand-over to the named or the best standby
+    /// Switch the primary role to the named standby, or to the best one
     Switchover(Switchover),
-    /// Promotes a member although the cluster would not by itself; may lose transactions
+    /// Force a failover that the cluster would not perform automatically; may lose transactions
     Failover(Failover),
-    /// This cluster becomes a standby cluster of another one: its primary ends
+    /// Demote the primary and turn this cluster into a standby cluster of another one
     DemoteCluster(DemoteCluster),
-    /// A standby cluster gets a primary of its own, and follows the other cluster no more
+    /// Promote a standby cluster: stop following the other cluster and start accepting writes
     PromoteCluster(PromoteCluster),
-    /// Restarts PostgreSQL on members, one after the other
+    /// Restart PostgreSQL on members, one at a time
     Restart(Restart),
-    /// Writes PostgreSQL's configuration again and reloads it on members
+    /// Regenerate and reload the PostgreSQL configuration on members
     Reload(OnMembers),
-    /// Clones a standby anew from the primary
+    /// Reinitialize a standby from a fresh copy of the data
     Reinit(Reinit),
-    /// Stops all automatic action of the cluster
+    /// Pause automatic failover and all other automatic actions
     Pause(Change),
-    /// Ends a pause
+    /// Resume automatic actions after a pause
     Resume(Change),
-    /// Takes an open request back
+    /// Cancel a request that is in progress
     Cancel(Cancel),
-    /// Takes back what is scheduled: the switchover, or the restart of members
+    /// Cancel a scheduled switchover or restart
     Flush(Flush),
-    /// A member that is worked on: it confirms no commit, is not promoted, and gets no new readers
+    /// Put a member into or out of maintenance (not synchronous, not promoted, no new readers)
     Maintenance(Maintenance),
-    /// What the whole cluster shares: durability mode, confirmations, zones, times
+    /// Show and change cluster-wide settings: durability mode, zones, timing, parameters
     Settings(Settings),
-    /// Members as Raft knows them, and their replacement
+    /// List, add, remove and replace members
     Members(Members),
-    /// Base backups in the repository
+    /// Create and list base backups
     Backup(Backup),
-    /// Puts the whole running cluster back to an earlier moment, and back again until that is confirmed
+    /// Restore the running cluster to a point in time (PITR); can be undone until confirmed
     Restore(Restore),
-    /// Snapshots: the whole cluster as one file, and back
+    /// Create, download and restore snapshots (the whole cluster in one file)
     Snapshot(Snapshot),
-    /// Getting data back: what was promised, what was measured
+    /// Compare recovery objectives (RPO, RTO) with measured values
     Dr(Dr),
-    /// Waits until the cluster is as wanted
+    /// Wait until the cluster reaches a given state
     Wait(Wait),
-    /// Prints a connection string of the cluster
+    /// Print a connection string for the cluster
     Dsn(Dsn),
-    /// Runs psql on a member: the primary, unless another one is asked for
+    /// Run psql against a member (default: the primary)
     Query(Query),
-    /// Collects what is known of every member into one file, for whoever helps
+    /// Collect diagnostics from every member into a support bundle
     Bundle(Bundle),
-    /// What concerns the member on this host only
+    /// Manage the member on this host
     Local(Local),
-    /// Makes a member's config from its Patroni file; asks no member
+    /// Convert a Patroni configuration file to a clusterd configuration (offline)
     ImportPatroni(ImportPatroni),
-    /// Versions of this tool and of every member
+    /// Show the versions of clusterctl and of every member
     Version,
-    /// How to try a whole cluster on this machine
+    /// Show how to run a demo cluster on this machine
     Demo,
 }
 
-/// A command that only reads and can be repeated.
+/// The `--watch` option of read-only commands.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Watch {
-    /// Shows it again every so many seconds, until interrupted
+    /// Refresh at this interval until interrupted
     #[arg(
         short,
         long,
@@ -184,27 +185,28 @@ pub struct Watch {
     pub watch: Option<u32>,
 }
 
-/// `list`.
+/// Arguments of `list`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct List {
-    /// Every column, also those that are empty, and why a restart is pending
+    /// Show all columns, including empty ones and the reason for a pending restart
     #[arg(short, long)]
     pub extended: bool,
-    /// Says when it was so
+    /// Print the current time above the table
     #[arg(short, long)]
     pub timestamp: bool,
-    /// Repeat it.
+    /// Refresh interval.
     #[command(flatten)]
     pub watch: Watch,
 }
 
-/// `import-patroni`.
+/// Arguments of `import-patroni`.
 #[derive(Clone, Debug, Args)]
 pub struct ImportPatroni {
-    /// The member's Patroni file
+    /// Read this member's Patroni configuration file
     #[arg(value_name = "PATRONI.YML")]
     pub file: PathBuf,
-    /// Every member of the cluster to be, with commas between: db1=10.0.0.1,db2=10.0.0.2,db3=10.0.0.3:witness
+    /// List all members of the new cluster, comma-separated:
+    /// db1=10.0.0.1,db2=10.0.0.2,db3=10.0.0.3:witness
     #[arg(
         long,
         required = true,
@@ -212,66 +214,68 @@ pub struct ImportPatroni {
         value_name = "NAME=HOST[:PORT][:witness]"
     )]
     pub members: Vec<String>,
-    /// What `patronictl show-config` prints; without it, what the cluster was bootstrapped with
+    /// Read the output of `patronictl show-config` from this file (default: use bootstrap.dcs)
     #[arg(long, value_name = "FILE")]
     pub dynamic: Option<PathBuf>,
-    /// A folder that is made for the config, the secrets and the list of what is not carried over
+    /// Write the configuration, the secrets and the list of unconverted settings to this new
+    /// directory
     #[arg(long, value_name = "FOLDER", default_value = "clusterd-config")]
     pub folder: PathBuf,
 }
 
-/// `dr`.
+/// Arguments of `dr`.
 #[derive(Clone, Debug, Args)]
 pub struct Dr {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: DrCommand,
 }
 
-/// What to do about getting data back.
+/// Disaster recovery subcommands.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum DrCommand {
-    /// Each objective: what is promised, what was measured and when, whether it is kept and since when it is not
+    /// Show each recovery objective, its latest measurement, and whether and since when it is
+    /// breached
     Status(Watch),
 }
 
-/// `explain`.
+/// Arguments of `explain`.
 #[derive(Clone, Debug, Args)]
 pub struct Explain {
-    /// Why this member is not promotable, why it does not confirm commits, what it waits for
+    /// Explain why this member is not promotable or not synchronous, and what it is waiting for
     #[arg(value_name = "MEMBER")]
     pub member: Option<String>,
-    /// Repeat it.
+    /// Refresh interval.
     #[command(flatten)]
     pub watch: Watch,
 }
 
-/// `events`.
+/// Arguments of `events`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Events {
-    /// Goes on with whatever happens, at another member when this one is lost, until interrupted
+    /// Stream new events until interrupted, reconnecting to another member if necessary
     #[arg(short, long)]
     pub follow: bool,
-    /// Begins with so many of the newest; 0: all that is remembered
+    /// Start with this many of the latest events (0: all retained events)
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20)]
     pub limit: u32,
-    /// Begins after the event of this index instead
+    /// Start after the event with this index
     #[arg(long, value_name = "INDEX", conflicts_with = "limit")]
     pub after: Option<u64>,
 }
 
-/// `bundle`.
+/// Arguments of `bundle`.
 #[derive(Clone, Debug, Args)]
 pub struct Bundle {
-    /// Where it goes, a name that ends in .tar.zst; nothing is overwritten
+    /// Write the bundle to this file, which must end in .tar.zst and must not exist
     #[arg(value_name = "FILE.tar.zst")]
     pub file: Option<PathBuf>,
 }
 
-/// `history`.
+/// Arguments of `history`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct History {
-    /// Only the newest so many lines
+    /// Show only this many of the latest entries
     #[arg(
         short = 'n',
         long,
@@ -280,172 +284,174 @@ pub struct History {
         hide_default_value = true
     )]
     pub limit: u32,
-    /// Repeat it.
+    /// Refresh interval.
     #[command(flatten)]
     pub watch: Watch,
 }
 
-/// How a change is asked for.
+/// Options shared by commands that change the cluster.
 #[derive(Clone, Debug, Args)]
 pub struct Change {
-    /// Only says what would happen
+    /// Show what would happen without changing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Why; goes into the history
+    /// Record this reason in the history
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
 
-/// How long to wait for the end of a request.
+/// Options that control waiting for a request to finish.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Waiting {
-    /// How long to wait for the end: 30, 30s, 5min
+    /// Wait this long for the request to finish, e.g. 30, 30s, 5min
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
-    /// Returns as soon as the request is recorded
+    /// Return as soon as the request is recorded
     #[arg(long)]
     pub no_wait: bool,
 }
 
-/// `switchover`.
+/// Arguments of `switchover`.
 #[derive(Clone, Debug, Args)]
 pub struct Switchover {
-    /// The new primary; without it the best standby
+    /// Promote this member (default: the best standby)
     #[arg(long, value_name = "MEMBER", alias = "candidate")]
     pub to: Option<String>,
-    /// Goes on only if this is the primary when it begins
+    /// Proceed only if this member is the primary when the switchover starts
     #[arg(long, value_name = "MEMBER", aliases = ["leader", "primary"])]
     pub from: Option<String>,
-    /// Not now but then, ISO 8601 with a time zone: 2026-11-24T03:00:00+01:00
+    /// Schedule for this time, in ISO 8601 with a time zone: 2026-11-24T03:00:00+01:00
     #[arg(long, value_name = "TIME")]
     pub scheduled: Option<String>,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait.
+    /// Wait options.
     #[command(flatten)]
     pub waiting: Waiting,
 }
 
-/// `failover`.
+/// Arguments of `failover`.
 #[derive(Clone, Debug, Args)]
 pub struct Failover {
-    /// The new primary
+    /// Promote this member
     #[arg(long, value_name = "MEMBER", alias = "candidate")]
     pub to: String,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait.
+    /// Wait options.
     #[command(flatten)]
     pub waiting: Waiting,
 }
 
-/// `demote-cluster`.
+/// Arguments of `demote-cluster`.
 #[derive(Clone, Debug, Args)]
 pub struct DemoteCluster {
-    /// The members of the other cluster, with PostgreSQL's port, and the slot it keeps for this one
+    /// Follow the cluster with these hosts and PostgreSQL port, optionally through a replication
+    /// slot
     #[arg(long, value_name = "HOST[,HOST…]:PORT [slot=NAME]")]
     pub to: String,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait for the end of the primary: 30, 30s, 5min
+    /// Wait this long for the demotion to finish, e.g. 30, 30s, 5min
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
 }
 
-/// `promote-cluster`.
+/// Arguments of `promote-cluster`.
 #[derive(Clone, Debug, Args)]
 pub struct PromoteCluster {
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait for the primary: 30, 30s, 5min
+    /// Wait this long for a primary, e.g. 30, 30s, 5min
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
 }
 
-/// A verb on members.
+/// Arguments of `reload`.
 #[derive(Clone, Debug, Args)]
 pub struct OnMembers {
-    /// On which members; without any on every one that has a PostgreSQL
+    /// Reload these members (default: all except witnesses)
     #[arg(value_name = "MEMBER")]
     pub members: Vec<String>,
-    /// Of them only those whose PostgreSQL is primary, or replica
+    /// Select only members with this role
     #[arg(short, long, value_name = "ROLE", value_parser = ["primary", "replica"])]
     pub role: Option<String>,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait.
+    /// Wait options.
     #[command(flatten)]
     pub waiting: Waiting,
 }
 
-/// `flush`.
+/// Arguments of `flush`.
 #[derive(Clone, Debug, Args)]
 pub struct Flush {
-    /// `switchover`, or `restart` and the members it is scheduled for
+    /// Select what to cancel: `switchover`, or `restart` followed by member names
     #[arg(required = true, value_name = "switchover | restart MEMBER")]
     pub words: Vec<String>,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
 }
 
-/// `maintenance`.
+/// Arguments of `maintenance`.
 #[derive(Clone, Debug, Args)]
 pub struct Maintenance {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: MaintenanceCommand,
 }
 
-/// What to do about maintenance.
+/// Subcommands of `maintenance`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MaintenanceCommand {
-    /// Begins: waits until no commit needs the member any more, then it may be taken away
+    /// Start maintenance and wait until no commit depends on the member, so that it is safe to stop
     On(MaintenanceOn),
-    /// Ends: it is a member like the others again
+    /// End maintenance and return the member to normal service
     Off(MaintenanceOff),
 }
 
-/// `maintenance on`.
+/// Arguments of `maintenance on`.
 #[derive(Clone, Debug, Args)]
 pub struct MaintenanceOn {
-    /// Which member; a primary hands over first (`clusterctl switchover`)
+    /// Put this member into maintenance; for the primary, run `clusterctl switchover` first
     #[arg(value_name = "MEMBER")]
     pub member: String,
-    /// It ends by itself after this, 30 days at most; asked again it ends later: 30min, 4h
+    /// End maintenance automatically after this time, e.g. 30min, 4h (at most 30 days); repeat the
+    /// command to extend it
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
     pub length: Duration,
-    /// Even when too few could confirm commits, or nobody could take over, without it
+    /// Proceed even if too few synchronous standbys or no failover candidate would remain
     #[arg(long)]
     pub force: bool,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait.
+    /// Wait options.
     #[command(flatten)]
     pub waiting: Waiting,
 }
 
-/// `maintenance off`.
+/// Arguments of `maintenance off`.
 #[derive(Clone, Debug, Args)]
 pub struct MaintenanceOff {
-    /// Which member
+    /// Take this member out of maintenance
     #[arg(value_name = "MEMBER")]
     pub member: String,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
 }
 
-/// What must be so for a restart.
+/// Conditions that a member must meet to be restarted.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Conditions {
-    /// Only where PostgreSQL is primary, or replica
+    /// Restart only members with this role
     #[arg(
         short,
         long,
@@ -454,314 +460,324 @@ pub struct Conditions {
         conflicts_with = "pending"
     )]
     pub role: Option<String>,
-    /// Only where the server is older than this version: 15.21
+    /// Restart only members that run a PostgreSQL version older than this, e.g. 15.21
     #[arg(long, value_name = "VERSION", conflicts_with = "pending")]
     pub pg_version: Option<String>,
-    /// Only where something waits for a restart
+    /// Restart only members with a pending restart
     #[arg(long, conflicts_with = "pending")]
     pub if_pending: bool,
 }
 
-/// `restart`.
+/// Arguments of `restart`.
 #[derive(Clone, Debug, Args)]
 pub struct Restart {
-    /// On which members; with --role or --any every one that has a PostgreSQL, if none is named
+    /// Restart these members (default with --role or --any: all except witnesses)
     #[arg(
         required_unless_present_any = ["pending", "role", "any"],
         conflicts_with = "pending",
         value_name = "MEMBER"
     )]
     pub members: Vec<String>,
-    /// On one of them only, the first that is as wanted
+    /// Restart only the first matching member
     #[arg(long, conflicts_with_all = ["pending", "scheduled"])]
     pub any: bool,
-    /// On every member that waits for a restart: the standbys first, one at a time, while others confirm
-    /// commits; then a switchover away from the primary, whose old member restarts by that
+    /// Perform a rolling restart of all members with a pending restart: the standbys one at a time
+    /// while others acknowledge commits, then the primary through a switchover
     #[arg(long)]
     pub pending: bool,
-    /// Not now but then, ISO 8601 with a time zone: 2026-11-24T03:00:00+01:00
+    /// Schedule for this time, in ISO 8601 with a time zone: 2026-11-24T03:00:00+01:00
     #[arg(long, value_name = "TIME", conflicts_with = "pending")]
     pub scheduled: Option<String>,
-    /// What must be so, now or then.
+    /// Conditions, evaluated when the restart is due.
     #[command(flatten)]
     pub conditions: Conditions,
-    /// With --scheduled: a restart that takes longer has failed
+    /// Fail a scheduled restart that takes longer than this
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "scheduled")]
     pub limit: Option<Duration>,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait for the end: 10min, 1h
+    /// Wait this long for the restart to finish, e.g. 10min, 1h
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10min")]
     pub timeout: Duration,
-    /// Returns as soon as it is recorded
+    /// Return as soon as the request is recorded
     #[arg(long)]
     pub no_wait: bool,
 }
 
-/// `reinit`.
+/// Arguments of `reinit`.
 #[derive(Clone, Debug, Args)]
 pub struct Reinit {
-    /// Which standby
+    /// Reinitialize this standby
     #[arg(value_name = "MEMBER")]
     pub member: String,
-    /// From the newest backup and the archive: no server is read for it
+    /// Restore from the latest backup and the WAL archive instead of copying a running server
     #[arg(long)]
     pub from_backup: bool,
-    /// From the primary, whatever the member's file or a tag says
+    /// Clone from the primary, regardless of the member's configuration and tags
     #[arg(long, alias = "from-leader", conflicts_with = "from_backup")]
     pub from_primary: bool,
-    /// Gives up whatever copy is being made there
+    /// Abort any clone that is in progress on the member
     #[arg(long)]
     pub force: bool,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait for the end: 30min, 6h
+    /// Wait this long for the copy to finish, e.g. 30min, 6h
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
     pub timeout: Duration,
-    /// Returns as soon as the request is recorded
+    /// Return as soon as the request is recorded
     #[arg(long)]
     pub no_wait: bool,
 }
 
-/// `cancel`.
+/// Arguments of `cancel`.
 #[derive(Clone, Debug, Args)]
 pub struct Cancel {
-    /// The request's id, as `status` shows it
+    /// Cancel the request with this ID, as shown by `status`
     #[arg(value_name = "REQUEST")]
     pub request: String,
-    /// Why; goes into the history
+    /// Record this reason in the history
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
 
-/// `settings`.
+/// Arguments of `settings`.
 #[derive(Clone, Debug, Args)]
 pub struct Settings {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: SettingsCommand,
 }
 
-/// What to do with settings.
+/// Subcommands of `settings`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SettingsCommand {
-    /// All settings, and who confirms commits before whom
+    /// Show all settings and each member's synchronous priority
     Show,
-    /// Changes settings: all that are named, or none
+    /// Change one or more settings atomically
     #[command(after_help = SETTINGS_KEYS)]
     Set(SetSettings),
-    /// Changes the whole document in an editor (VISUAL or EDITOR)
+    /// Edit all settings in an editor (VISUAL or EDITOR)
     #[command(after_help = SETTINGS_KEYS)]
     Edit(Change),
-    /// Replaces the whole document by that of a file
+    /// Replace all settings with the contents of a file
     Apply(ApplySettings),
-    /// Who changed what, when and why: the newest 20 revisions
+    /// Show the latest 20 revisions: who changed what, when and why
     History,
-    /// How two revisions differ, or one and what is in force
+    /// Compare two revisions, or one revision with the current settings
     Diff(Diff),
-    /// Goes back to an earlier revision, which becomes the newest
+    /// Restore an earlier revision as a new revision
     Rollback(Rollback),
 }
 
-/// `settings diff`.
+/// Arguments of `settings diff`.
 #[derive(Clone, Debug, Args)]
 pub struct Diff {
-    /// A revision, see `settings history`
+    /// Compare from this revision (see `settings history`)
     #[arg(value_name = "REVISION")]
     pub from: u64,
-    /// Another one; without it, what is in force
+    /// Compare to this revision (default: the current settings)
     #[arg(value_name = "REVISION")]
     pub to: Option<u64>,
 }
 
-/// `settings apply`.
+/// Arguments of `settings apply`.
 #[derive(Clone, Debug, Args)]
 pub struct ApplySettings {
-    /// As `settings show -o tsv` writes it, or lines of KEY = VALUE; `-` is standard input. What it leaves out gets its
-    /// default
+    /// Read KEY = VALUE lines, or the output of `settings show -o tsv`, from this file (`-`:
+    /// standard input). Omitted settings are reset to their defaults
     pub file: PathBuf,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
 }
 
-/// `settings rollback`.
+/// Arguments of `settings rollback`.
 #[derive(Clone, Debug, Args)]
 pub struct Rollback {
-    /// Which, see `settings history`
+    /// Restore this revision (see `settings history`)
     #[arg(value_name = "REVISION")]
     pub revision: u64,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
 }
 
 const SETTINGS_KEYS: &str = "\
 Keys:
-  mode           who must confirm a commit: sync (k standbys, or as many as there are),
-                 strict (never fewer than k_min, without them writes wait), async (nobody)
-  k              how many standbys confirm a commit, 1 to 8
-  k_min          in strict: never fewer than so many
-  preset         times of lease and Raft: fast, lan, wan
-  zones.MEMBER   the failure domain of a member; empty takes it away
+  mode           durability mode: sync (commits wait for k standbys, or as many as are available),
+                 strict (never fewer than k_min; otherwise writes block), async (commits do not
+                 wait)
+  k              number of synchronous standbys, 1 to 8
+  k_min          minimum number of synchronous standbys in strict mode
+  preset         lease and Raft timing: fast, lan or wan
+  zones.MEMBER   failure domain of a member; empty removes it
   parameters.NAME
-                 a PostgreSQL parameter of every member; empty takes it away. Every member's PostgreSQL is
-                 asked before anything changes. A member's config file wins over it
+                 PostgreSQL parameter for all members; empty removes it. Validated on every member
+                 first. A member's configuration file overrides it
   primary.parameters.NAME, standby.parameters.NAME
-                 the same of whoever is the primary, and of the standbys; they win over the ones above
+                 parameter for the current primary only, or for standbys only; overrides
+                 parameters.NAME
   hba.NUMBER, ident.NUMBER
-                 a line of pg_hba.conf or pg_ident.conf of every member, in the order of the numbers (1 to 9999);
-                 above those of the members' config files. Every member's PostgreSQL is asked before
+                 pg_hba.conf or pg_ident.conf line for all members, ordered by NUMBER (1 to 9999)
+                 and placed before the lines from configuration files. Validated on every member
+                 first
   primary.hba.NUMBER, standby.hba.NUMBER, primary.ident.NUMBER, standby.ident.NUMBER
-                 the same of whoever is the primary, and of the standbys; above the ones before
-  slots.NAME     a replication slot that outlives failovers: physical, or logical DATABASE PLUGIN;
+                 line for the current primary only, or for standbys only; placed before hba.NUMBER
+                 and ident.NUMBER
+  slots.NAME     replication slot that survives failovers: physical, or logical DATABASE PLUGIN;
                  empty drops it
   member_slots_ttl
-                 a member that is silent for longer loses its slots, and is cloned if it lacks WAL when it is
-                 back; 0: as long as it is a member
+                 drop the slots of a member that is unreachable for longer; it is re-cloned if it
+                 lacks WAL when it returns. 0: keep them until the member is removed
   accept_other_collations
-                 true: a member whose host sorts text by another version of its library than the primary's may be
-                 promoted; its indexes on text have to be built anew then
+                 true: allow promoting a member whose collation library version differs from the
+                 primary's; indexes on text must then be rebuilt
   maximum_lag_on_failover, seal_patience, probe_limit, keep_standby_sessions
-                 as in the table [settings] of the config file
+                 see the [settings] table of the configuration file
   backup_schedule
-                 when a base backup is taken, in UTC: \"every 6h\", \"daily 02:00\", \"weekly sun 02:00\", five
-                 fields of cron (\"30 2 * * mon-fri\") or off
+                 when to take a base backup, in UTC: \"every 6h\", \"daily 02:00\", \"weekly sun
+                 02:00\", five cron fields (\"30 2 * * mon-fri\") or off
   full_backup_schedule, differential_backup_schedule
-                 the first backup after each of these times has that type; the others are incremental
-  incrementals   without full_backup_schedule: the number of backups between two full ones; 0: each is full
+                 the first backup after each of these times has that type; the others are
+                 incremental
+  incrementals   without full_backup_schedule: the number of backups between two full ones; 0:
+                 every backup is full
   verify_schedule, prune_schedule
-                 the same: when the newest backup is verified, and when what nothing needs is deleted
+                 when to verify the latest backup, and when to delete expired backups and WAL;
+                 same syntax as backup_schedule
   verify_level, verify_timeout
-                 how far a verification goes: files, archive, start or replay; when it is given up
+                 depth of a verification (files, archive, start or replay) and its time limit
   keep_window, keep_at_least
-                 what a pruning leaves: any moment this far back, and so many backups
+                 retention: the point-in-time recovery window and the minimum number of backups
   rto, rpo, backup_age, verification_age
-                 what is promised, as a time or off; `dr status` says what is kept
+                 recovery objectives, each a duration or off; see `dr status`
   scrub_schedule, scrub_rate
-                 when members check their data for corruption, and how much they read per second (32MB)
+                 when members check their data for corruption, and how much they read per second
+                 (32MB)
   corruption_policy
-                 alert: report and avoid a corrupt member; repair: also rebuild it from a verified one
-With --member, over what the member's config file says (empty: as the file says):
-  parameters.NAME    a PostgreSQL parameter of this member; it wins over all others
-  nofailover         true: never promoted
-  failover_priority  among standbys that are equally far the higher is preferred; 0 means never
-  noloadbalance      true: 503 on the replica paths
-  clonefrom          true: preferred source of a clone
-  nosync             true: no commit waits for it
-  sync_priority      higher confirms first; 0 is the same as nosync
-  apply_delay        it replays so much later, e.g. 4h; then no commit waits for it, and it is never promoted
-  replicatefrom      the standby that it streams from, which spares the primary the work; no commit waits for it
-  nostream           true: it gets its WAL from the archive alone; no commit waits for it
-  tags.NAME          a tag of your own, for tag_NAME= in health checks";
+                 alert: report and avoid a corrupt member; repair: also rebuild it from a verified
+                 one
+With --member (overrides the member's configuration file; empty removes the override):
+  parameters.NAME    PostgreSQL parameter for this member; overrides all others
+  nofailover         true: never promote this member
+  failover_priority  among equally advanced standbys the highest is promoted; 0 means never
+  noloadbalance      true: return 503 on the replica health check paths
+  clonefrom          true: prefer this member as the source of clones
+  nosync             true: never use this member as a synchronous standby
+  sync_priority      higher is preferred as a synchronous standby; 0 is the same as nosync
+  apply_delay        delay replay by this long, e.g. 4h; never synchronous and never promoted
+  replicatefrom      stream from this standby to keep load off the primary; never synchronous
+  nostream           true: fetch WAL only from the archive; never synchronous
+  tags.NAME          custom tag, for tag_NAME= in health checks";
 
-/// `settings set`.
+/// Arguments of `settings set`.
 #[derive(Clone, Debug, Args)]
 pub struct SetSettings {
-    /// What becomes what
+    /// Set these keys to these values
     #[arg(required = true, value_name = "KEY=VALUE")]
     pub assignments: Vec<String>,
-    /// For this member only
+    /// Change the settings of this member only
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
-    /// Refused when somebody has changed the settings since this revision
+    /// Refuse the change if the settings have changed since this revision
     #[arg(long, value_name = "REVISION")]
     pub expected_revision: Option<u64>,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
 }
 
-/// `members`.
+/// Arguments of `members`.
 #[derive(Clone, Debug, Args)]
 pub struct Members {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: MembersCommand,
 }
 
-/// What to do with members.
+/// Subcommands of `members`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MembersCommand {
-    /// Raft ids, addresses, versions, incarnations
+    /// List members with their Raft IDs, addresses, versions and incarnations
     List,
-    /// A new host joins: it catches up, votes, and its PostgreSQL becomes a standby
+    /// Add a new host, which catches up with Raft, becomes a voter and starts a standby
     Add(Add),
-    /// A member that is gone for good is forgotten
+    /// Remove a member permanently
     Remove(Remove),
-    /// A host comes back with an empty disk: it gets a new id, catches up, takes its place again
+    /// Replace a member that lost its disk; the host rejoins under a new Raft ID
     Replace(Replace),
 }
 
-/// `members add`.
+/// Arguments of `members add`.
 #[derive(Clone, Debug, Args)]
 pub struct Add {
-    /// Which host, by the name in its own config file
+    /// Add the host that has this name in its configuration file
     #[arg(value_name = "NAME")]
     pub member: String,
-    /// Where its gRPC listens, if it has not asked to be let in yet
+    /// Use this gRPC address; required if the host has not requested to join yet
     #[arg(long, value_name = "HOST:PORT")]
     pub peer: Option<String>,
-    /// It has no PostgreSQL
+    /// Add the host as a witness (a voter without PostgreSQL)
     #[arg(long, requires = "peer")]
     pub witness: bool,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
 }
 
-/// `members remove`.
+/// Arguments of `members remove`.
 #[derive(Clone, Debug, Args)]
 pub struct Remove {
-    /// Which member
+    /// Remove this member
     #[arg(value_name = "NAME")]
     pub member: String,
-    /// Even when the cluster could do less without it
+    /// Proceed even if this reduces the cluster's fault tolerance or durability
     #[arg(long)]
     pub force: bool,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
 }
 
-/// `members replace`.
+/// Arguments of `members replace`.
 #[derive(Clone, Debug, Args)]
 pub struct Replace {
-    /// Which member
+    /// Replace this member
     #[arg(value_name = "NAME")]
     pub member: String,
-    /// Its new gRPC address, if that changes
+    /// Use this new gRPC address (default: keep the current one)
     #[arg(long, value_name = "HOST:PORT")]
     pub peer: Option<String>,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
 }
 
-/// `wait`.
+/// Arguments of `wait`.
 #[derive(Clone, Debug, Args)]
 #[group(id = "what", required = true, multiple = true, args = ["healthy", "primary", "streaming"])]
 pub struct Wait {
-    /// A primary accepts writes, all standbys stream, the synchronous ones are set, and no check fails
+    /// Wait until a primary accepts writes, all standbys stream, the synchronous standbys are
+    /// stable and no check fails
     #[arg(long)]
     pub healthy: bool,
-    /// This member is the primary and accepts writes
+    /// Wait until this member is the primary and accepts writes
     #[arg(long, value_name = "NAME")]
     pub primary: Option<String>,
-    /// Every standby streams in the newest epoch
+    /// Wait until every standby streams in the current epoch
     #[arg(long)]
     pub streaming: bool,
-    /// Some member is the primary and accepts writes
+    /// Wait until any member is the primary and accepts writes
     #[arg(long)]
     pub open: bool,
-    /// How long to wait: 30, 30s, 5min
+    /// Wait at most this long, e.g. 30, 30s, 5min
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub timeout: Duration,
 }
 
-/// `scrub`.
+/// Arguments of `scrub`.
 #[derive(Clone, Debug, Args)]
 pub struct Scrub {
     /// Show the latest results without starting a scrub
@@ -770,43 +786,43 @@ pub struct Scrub {
     /// Return as soon as the request is recorded
     #[arg(long)]
     pub no_wait: bool,
-    /// How long to wait for the results: 30s, 5min, 2h
+    /// Wait this long for the results, e.g. 30s, 5min, 2h
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
     pub timeout: Duration,
-    /// The reason to record in the history
+    /// Record this reason in the history
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
 
-/// `dsn`.
+/// Arguments of `dsn`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Dsn {
-    /// Whom it leads to
+    /// Select the members to connect to
     #[arg(long, value_enum, default_value = "any", value_name = "ROLE")]
     pub role: DsnRole,
 }
 
-/// Whom a connection string leads to.
+/// The members that a connection string points to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum DsnRole {
-    /// Names every member and finds the primary by itself, also after a failover
+    /// All members; the client finds the primary, even after a failover
     Any,
-    /// The member that is primary now
+    /// The current primary
     Primary,
-    /// Names every standby of now
+    /// All current standbys
     Replica,
 }
 
-/// `query`.
+/// Arguments of `query`.
 #[derive(Clone, Debug, Args)]
 pub struct Query {
-    /// SQL to run; without it and --file psql asks for it
+    /// Run this SQL (without --command or --file, psql is interactive)
     #[arg(short, long, value_name = "SQL", conflicts_with = "file")]
     pub command: Option<String>,
-    /// File of SQL to run
+    /// Run the SQL in this file
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Where
+    /// Connect to a member with this role
     #[arg(
         short,
         long,
@@ -815,199 +831,202 @@ pub struct Query {
         value_name = "ROLE"
     )]
     pub role: DsnRole,
-    /// On this member, whatever it is
+    /// Connect to this member, whatever its role
     #[arg(short, long, value_name = "NAME", conflicts_with = "role")]
     pub member: Option<String>,
-    /// Database
+    /// Connect to this database
     #[arg(short, long, value_name = "NAME", default_value = "postgres")]
     pub dbname: String,
-    /// Role of PostgreSQL; without it as psql chooses
+    /// Connect as this PostgreSQL user (default: chosen by psql)
     #[arg(short = 'U', long, value_name = "NAME")]
     pub username: Option<String>,
 }
 
-/// `backup`.
+/// Arguments of `backup`.
 #[derive(Clone, Debug, Args)]
 pub struct Backup {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: BackupCommand,
 }
 
-/// What to do with base backups.
+/// Subcommands of `backup`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Copies a standby's PostgreSQL (the primary's, if there is no standby) into the repository
+    /// Take a base backup from a standby, or from the primary if there is no standby
     Create(CreateBackup),
-    /// What the repository holds
+    /// List the backups in the repository
     List,
 }
 
-/// `backup create`.
+/// Arguments of `backup create`.
 #[derive(Clone, Debug, Args)]
 pub struct CreateBackup {
-    /// Of this member
+    /// Take the backup from this member
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
     /// Take a full backup, regardless of the settings
     #[arg(long, group = "type")]
     pub full: bool,
-    /// Store the blocks changed since the newest full backup
+    /// Store the blocks changed since the latest full backup
     #[arg(long, group = "type")]
     pub differential: bool,
-    /// Store the blocks changed since the newest backup
+    /// Store the blocks changed since the latest backup
     #[arg(long, group = "type")]
     pub incremental: bool,
-    /// Why; goes into the member's log
+    /// Record this reason in the member's log
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
 
-/// `restore`.
+/// Arguments of `restore`.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Restore {
-    /// What becomes of it.
+    /// The subcommand to run; without one, a restore is started.
     #[command(subcommand)]
     pub command: Option<RestoreCommand>,
-    /// Up to where.
+    /// The recovery target.
     #[command(flatten)]
     pub target: RestoreTarget,
-    /// From this backup; without it the newest that was complete before the target
+    /// Restore from this backup (default: the latest one completed before the target)
     #[arg(long, value_name = "BACKUP")]
     pub backup: Option<String>,
-    /// Who makes the copy, and is the first primary on it; without it a standby
+    /// Restore on this member, which becomes the new primary (default: a standby)
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
-    /// Not the cluster: a read-only copy beside it, on a member's host, that removes itself
+    /// Leave the cluster untouched and start a temporary read-only copy on a member's host
     #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
     pub sandbox: bool,
-    /// Removes the sandbox after this time: 30min, 6h, a week at most
+    /// Remove the sandbox after this time, e.g. 30min, 6h (at most a week)
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2h", requires = "sandbox")]
     pub keep_for: Duration,
-    /// How it is asked for.
+    /// Dry run and reason.
     #[command(flatten)]
     pub change: Change,
-    /// How long to wait until the restored cluster is open: 30min, 6h
+    /// Wait this long for the restored cluster to accept connections, e.g. 30min, 6h
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "24h")]
     pub timeout: Duration,
-    /// Returns as soon as it is recorded
+    /// Return as soon as the request is recorded
     #[arg(long)]
     pub no_wait: bool,
 }
 
-/// Up to where.
+/// The recovery target; exactly one is required.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct RestoreTarget {
-    /// Every commit up to this time, inclusive: "2026-11-21 10:00:00 UTC", "15 minutes ago"
+    /// Recover up to and including this time: "2026-11-21 10:00:00 UTC", "15 minutes ago"
     #[arg(long, value_name = "TIME")]
     pub to: Option<String>,
-    /// Every record until this position, inclusive
+    /// Recover up to and including this LSN
     #[arg(long, value_name = "LSN")]
     pub lsn: Option<String>,
-    /// Until this transaction, inclusive
+    /// Recover up to and including this transaction
     #[arg(long, value_name = "XID")]
     pub xid: Option<u64>,
-    /// Until the restore point of this name
+    /// Recover up to this named restore point
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Everything that was archived
+    /// Recover to the end of the WAL archive
     #[arg(long)]
     pub latest: bool,
 }
 
-/// What becomes of a restore.
+/// Subcommands of `restore`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum RestoreCommand {
-    /// How far it is, and what it waits for
+    /// Show the progress of the restore and what it is waiting for
     Status(Watch),
-    /// Keeps it: what every member had before is removed
+    /// Keep the restored data and delete the pre-restore data directories
     Confirm(Change),
-    /// Calls it off, or goes back to what was before
+    /// Cancel the restore, or revert to the pre-restore data directories
     Undo(Change),
 }
 
-/// `snapshot`.
+/// Arguments of `snapshot`.
 #[derive(Clone, Debug, Args)]
 pub struct Snapshot {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: SnapshotCommand,
 }
 
-/// What to do with snapshots.
+/// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Begins one, and prints its uuid; a standby is copied, or the primary if there is none
+    /// Start a snapshot of a standby (or of the primary if there is none) and print its UUID
     Create(CreateSnapshot),
-    /// How each member stands towards one: processing, completed, missing or failed
+    /// Show a snapshot's status on each member: processing, completed, missing or failed
     Status(SnapshotStatus),
-    /// All that are remembered, newest first
+    /// List all recorded snapshots, newest first
     List,
-    /// Writes the file of a completed one to stdout, and checks it
+    /// Write a completed snapshot to stdout and verify its checksum
     Download {
-        /// Which
+        /// Download the snapshot with this UUID
         #[arg(value_name = "UUID")]
         uuid: String,
     },
-    /// Makes the data directory of a new cluster from a file; on its host, as PostgreSQL's user
+    /// Create a new cluster's data directory from a snapshot file; run on its host as the
+    /// PostgreSQL user
     Restore(RestoreSnapshot),
 }
 
-/// `snapshot create`.
+/// Arguments of `snapshot create`.
 #[derive(Clone, Debug, Args)]
 pub struct CreateSnapshot {
-    /// Copies this member
+    /// Take the snapshot from this member
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
-    /// Encrypts it for this public key (clusterd-backup key generate); may be repeated. Without it for
-    /// the recipients in [backup] of the member that is asked
+    /// Encrypt for this public key (see `clusterd-backup key generate`); repeatable. Defaults to
+    /// backup.recipients of the member that receives the request
     #[arg(long = "recipient", value_name = "KEY", conflicts_with = "plain")]
     pub recipients: Vec<String>,
-    /// Does not encrypt it
+    /// Do not encrypt the snapshot
     #[arg(long)]
     pub plain: bool,
-    /// Why; goes into the history
+    /// Record this reason in the history
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
 
-/// `snapshot status`.
+/// Arguments of `snapshot status`.
 #[derive(Clone, Debug, Args)]
 pub struct SnapshotStatus {
-    /// Which
+    /// Show the snapshot with this UUID
     #[arg(value_name = "UUID")]
     pub uuid: String,
-    /// Repeat it.
+    /// Refresh interval.
     #[command(flatten)]
     pub watch: Watch,
 }
 
-/// `snapshot restore`.
+/// Arguments of `snapshot restore`.
 #[derive(Clone, Debug, Args)]
 pub struct RestoreSnapshot {
-    /// The file
+    /// Restore this snapshot file
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// An empty or new directory, absolute: postgres.data_dir of one member of the new cluster
+    /// Restore into this empty or new directory (absolute path): postgres.data_dir of one member of
+    /// the new cluster
     #[arg(long, value_name = "DIR")]
     pub into: PathBuf,
-    /// Where PostgreSQL's programs are
+    /// Use the PostgreSQL binaries in this directory
     #[arg(long, value_name = "DIR")]
     pub bin_dir: PathBuf,
-    /// File of a private key that opens it
+    /// Decrypt with the private key in this file
     #[arg(long, value_name = "FILE")]
     pub identity: Option<PathBuf>,
-    /// Another directory for a tablespace; without it each comes to where it lay. Repeatable
+    /// Relocate a tablespace (default: its original directory); repeatable
     #[arg(long, value_name = "THEIRS=OURS")]
     pub tablespace_mapping: Vec<String>,
 }
 
-/// `local`.
+/// Arguments of `local`.
 #[derive(Clone, Debug, Args)]
 pub struct Local {
-    /// Config file or directory of the daemon [default: /etc/clusterd/clusterd.toml]
+    /// Read the daemon's configuration from this file or directory [default:
+    /// /etc/clusterd/clusterd.toml]
     #[arg(
         long,
         global = true,
@@ -1016,41 +1035,41 @@ pub struct Local {
         hide_env_values = true
     )]
     pub config: Option<PathBuf>,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: LocalCommand,
 }
 
-/// What to do with the member on this host.
+/// Subcommands of `local`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LocalCommand {
-    /// Hands the primary over if it is here, then stops PostgreSQL
+    /// Switch over if this member is the primary, then stop PostgreSQL
     Leave(Leave),
-    /// Says whether the quorum would survive a restart of this daemon: exit code 0 or 3
+    /// Check whether the quorum would survive a restart of this daemon (exit code 0: yes, 3: no)
     MayRestart,
-    /// Changes how much the daemon logs, until it is restarted
+    /// Change the daemon's log level until it restarts
     LogLevel(LogLevel),
 }
 
-/// `local leave`.
+/// Arguments of `local leave`.
 #[derive(Clone, Debug, Args)]
 pub struct Leave {
-    /// Called by this systemd unit when it stops: asks nothing, and does nothing when the unit is only
-    /// being restarted or its daemon is already gone
+    /// Run as ExecStop of this systemd unit: skip the prompt, and do nothing if the unit is
+    /// restarting or its daemon has already exited
     #[arg(long, value_name = "UNIT")]
     pub unit: Option<String>,
-    /// How long the hand-over may take before PostgreSQL is stopped all the same
+    /// Stop PostgreSQL anyway if the switchover takes longer than this
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s")]
     pub timeout: Duration,
-    /// Why; goes into the history
+    /// Record this reason in the history
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
 
-/// `local log-level`.
+/// Arguments of `local log-level`.
 #[derive(Clone, Debug, Args)]
 pub struct LogLevel {
-    /// error, warn, info, debug, trace, or like info,clusterd::raft=debug
+    /// Set this level (error, warn, info, debug, trace) or filter (info,clusterd::raft=debug)
     #[arg(value_name = "LEVEL")]
     pub level: String,
 }

@@ -1,5 +1,7 @@
-//! One request of an operator from the question to its end: recorded under an id that is chosen here,
-//! followed over broken connections and changes of the leader, shown on stderr while it goes on.
+//! Submits an operator request and follows it to completion, showing progress on stderr.
+//!
+//! The client chooses the request ID, so the request can be resent safely after a broken connection
+//! or a leader change.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -15,12 +17,11 @@ use crate::output::Report;
 use crate::time::{bytes, length};
 use crate::view::step_word;
 
-/// How long a member is given to record a request, besides the time to wait for its end.
+/// Time allowed for recording a request, in addition to the time spent waiting for it to finish.
 const RECORD_LIMIT: Duration = Duration::from_secs(10);
-/// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Who asks, and why.
+/// Returns `user@host`, followed by the reason if there is one, for the history.
 pub fn by(reason: Option<&str>) -> String {
     let user = nix::unistd::User::from_uid(nix::unistd::Uid::effective())
         .ok()
@@ -33,27 +34,27 @@ pub fn by(reason: Option<&str>) -> String {
     }
 }
 
-/// What is asked, in words and for the wire.
+/// A request to submit.
 pub struct Asking {
-    /// For the wire.
+    /// The operation, as sent to the member.
     pub kind: request_kind::Kind,
-    /// `switchover to n2`.
+    /// A description for the operator, such as `switchover to n2`.
     pub what: String,
-    /// Who must be primary; empty does not check.
+    /// The member that must be the primary; empty disables the check.
     pub expected_primary: String,
 }
 
-/// Asks, follows it to its end, says what happened.
+/// Submits the request, waits for it to finish and reports the outcome.
 ///
 /// # Errors
-/// Refused, failed, unreachable, or its end is unknown.
+/// The request is refused, fails, reaches no member or times out.
 pub async fn ask(
     client: &Client,
-    asking: Asking,
+    operation: Asking,
     change: &Change,
     waiting: Waiting,
 ) -> Result<Report, Stop> {
-    let limit = if waiting.no_wait || change.dry_run {
+    let timeout = if waiting.no_wait || change.dry_run {
         Duration::ZERO
     } else {
         waiting.timeout
@@ -61,17 +62,17 @@ pub async fn ask(
     let request = AskRequest {
         request_id: format!("{:016x}", rand::random::<u64>()),
         kind: Some(RequestKind {
-            kind: Some(asking.kind),
+            kind: Some(operation.kind),
         }),
         by: by(change.reason.as_deref()),
         dry_run: change.dry_run,
-        wait_ms: u32::try_from(limit.as_millis()).unwrap_or(u32::MAX),
-        expected_primary: asking.expected_primary,
+        wait_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+        expected_primary: operation.expected_primary,
     };
     let mut attempt = Attempt {
         client,
-        deadline: Instant::now() + limit + RECORD_LIMIT,
-        display: Display::new(&asking.what),
+        deadline: Instant::now() + timeout + RECORD_LIMIT,
+        display: Display::new(&operation.what),
         was_sent: false,
         last: None,
         request,
@@ -82,19 +83,19 @@ pub async fn ask(
     match last.step() {
         RequestStep::Failed => Err(Stop::new(
             Kind::Failed,
-            format!("{}: {}", asking.what, last.text),
+            format!("{}: {}", operation.what, last.text),
         )),
-        _ if change.dry_run => Ok(dry_run_report(&asking.what, &last)),
+        _ if change.dry_run => Ok(dry_run_report(&operation.what, &last)),
         _ => Ok(done_report(
-            &asking.what,
+            &operation.what,
             &attempt.request.request_id,
             &last,
         )),
     }
 }
 
-fn dry_run_report(what: &str, last: &AskProgress) -> Report {
-    let mut human = format!("Would do: {what}\n");
+fn dry_run_report(description: &str, last: &AskProgress) -> Report {
+    let mut human = format!("Dry run: {description}\n");
     if !last.text.is_empty() {
         human.push_str(&format!("  {}\n", last.text));
     }
@@ -105,18 +106,18 @@ fn dry_run_report(what: &str, last: &AskProgress) -> Report {
     let mut rows = vec![vec!["note".to_owned()]];
     rows.extend(last.notes.iter().map(|note| vec![note.clone()]));
     let data = serde_json::json!({
-        "dry_run": true, "what": what, "to": last.to, "text": last.text, "notes": last.notes,
+        "dry_run": true, "what": description, "to": last.to, "text": last.text, "notes": last.notes,
     });
     Report { human, data, rows }
 }
 
-fn done_report(what: &str, id: &str, last: &AskProgress) -> Report {
+fn done_report(description: &str, id: &str, last: &AskProgress) -> Report {
     let step = step_word(last.step());
     let human = match (last.step(), last.text.as_str()) {
-        (RequestStep::Done, "") => format!("Done: {what}\n"),
+        (RequestStep::Done, "") => format!("Done: {description}\n"),
         (RequestStep::Done, text) => format!("Done: {text}\n"),
         (_, _) => {
-            format!("Recorded as request {id}: {what}. `clusterctl status` shows how far it is.\n")
+            format!("Recorded as request {id}: {description}. Follow its progress with `clusterctl status`.\n")
         }
     };
     let columns = ["request", "step", "to", "epoch", "text"];
@@ -133,37 +134,38 @@ fn done_report(what: &str, id: &str, last: &AskProgress) -> Report {
     }
 }
 
-/// The same request, sent until its end is known.
+/// Resends one request until its outcome is known.
 struct Attempt<'a> {
     client: &'a Client,
     request: AskRequest,
     deadline: Instant,
     display: Display,
-    /// It may have been recorded.
+    /// Whether the request may have been recorded.
     was_sent: bool,
     last: Option<AskProgress>,
 }
 
 impl Attempt<'_> {
     async fn until_it_ends(&mut self) -> Result<AskProgress, Stop> {
-        // Refused on our own side: nobody is asked.
+        // Fail before contacting any member if the token is missing or invalid.
         self.client.authorised(())?;
-        let mut turn = 0;
+        let mut attempt = 0;
         loop {
-            let answer = tokio::time::timeout_at(self.deadline, self.once(turn)).await;
-            turn += 1;
-            match answer {
+            let response = tokio::time::timeout_at(self.deadline, self.once(attempt)).await;
+            attempt += 1;
+            match response {
                 Ok(Ok(Some(last))) => return Ok(last),
-                // The stream ended early, or nobody could record it: ask again with the same id.
+                // The stream ended early or no member could record the request. Retry with the same
+                // ID.
                 Ok(Ok(None)) => {}
-                Ok(Err(stop)) if stop.kind == Kind::Unreachable && !self.was_sent => {
-                    if self.deadline.saturating_duration_since(Instant::now()) < PAUSE || turn >= 3
+                Ok(Err(error)) if error.kind == Kind::Unreachable && !self.was_sent => {
+                    if self.deadline.saturating_duration_since(Instant::now()) < PAUSE || attempt >= 3
                     {
-                        return Err(stop);
+                        return Err(error);
                     }
                 }
-                Ok(Err(stop)) if stop.kind == Kind::Unreachable => {}
-                Ok(Err(stop)) => return Err(stop),
+                Ok(Err(error)) if error.kind == Kind::Unreachable => {}
+                Ok(Err(error)) => return Err(error),
                 Err(_) => return Err(self.unknown()),
             }
             if self.deadline.saturating_duration_since(Instant::now()) < PAUSE {
@@ -175,37 +177,37 @@ impl Attempt<'_> {
 
     fn unknown(&self) -> Stop {
         let id = &self.request.request_id;
-        let so_far = match &self.last {
-            Some(last) => format!("last seen: {} {}", step_word(last.step()), last.text),
-            None if self.was_sent => "no word of it came back".to_owned(),
-            None => return Stop::new(Kind::Unreachable, "no member took the request"),
+        let progress = match &self.last {
+            Some(last) => format!("last step: {} {}", step_word(last.step()), last.text),
+            None if self.was_sent => "no progress was reported".to_owned(),
+            None => return Stop::new(Kind::Unreachable, "no member accepted the request"),
         };
         Stop::new(
             Kind::TimedOut,
             format!(
-                "request {id} had not ended ({}). It goes on: `clusterctl status` shows how far it is, \
-                 `clusterctl cancel {id}` takes it back",
-                so_far.trim()
+                "request {id} has not finished ({}) and is still running; follow it with \
+                 `clusterctl status` or cancel it with `clusterctl cancel {id}`",
+                progress.trim()
             ),
         )
     }
 
-    /// One connection. `None`: it ended before the request did.
-    async fn once(&mut self, turn: usize) -> Result<Option<AskProgress>, Stop> {
-        let order = rotated(&self.client.best_first().await?, turn);
-        let mut nobody = Stop::new(Kind::Unreachable, "no member answered");
+    /// Sends the request over one connection. Returns `None` if the connection ends first.
+    async fn once(&mut self, attempt: usize) -> Result<Option<AskProgress>, Stop> {
+        let order = rotated(&self.client.best_first().await?, attempt);
+        let mut last_error = Stop::new(Kind::Unreachable, "no member responded");
         for address in &order {
             let mut admin = match self.client.connect(address).await {
                 Ok(admin) => admin,
-                Err(stop) if stop.kind == Kind::Unreachable => {
-                    nobody = stop;
+                Err(error) if error.kind == Kind::Unreachable => {
+                    last_error = error;
                     continue;
                 }
-                Err(stop) => return Err(stop),
+                Err(error) => return Err(error),
             };
             let request = self.client.authorised(self.request.clone())?;
             let mut stream = match admin.ask(request).await {
-                Ok(answer) => answer.into_inner(),
+                Ok(response) => response.into_inner(),
                 Err(status) if is_broken_connection(&status) => {
                     self.was_sent = true;
                     return Ok(None);
@@ -230,22 +232,22 @@ impl Attempt<'_> {
                     Ok(None) => return Ok(None),
                     Err(status) if is_broken_connection(&status) => return Ok(None),
                     Err(status) => {
-                        let stop = Stop::from_status(&status);
-                        return match stop.kind {
+                        let error = Stop::from_status(&status);
+                        return match error.kind {
                             Kind::TimedOut => Err(self.unknown()),
-                            _ => Err(stop),
+                            _ => Err(error),
                         };
                     }
                 }
             }
         }
-        Err(nobody)
+        Err(last_error)
     }
 }
 
-/// Another member first each time: one that hangs must not be asked for ever.
-fn rotated(endpoints: &[String], turn: usize) -> Vec<String> {
-    let start = turn % endpoints.len().max(1);
+/// Starts with a different member on each attempt, so that a hung member is not retried forever.
+fn rotated(endpoints: &[String], attempt: usize) -> Vec<String> {
+    let start = attempt % endpoints.len().max(1);
     endpoints[start..]
         .iter()
         .chain(&endpoints[..start])
@@ -253,18 +255,18 @@ fn rotated(endpoints: &[String], turn: usize) -> Vec<String> {
         .collect()
 }
 
-/// What is seen while it goes on: a spinner or bar on a terminal, else one line a step.
+/// Shows a spinner or progress bar on a terminal, and one line per step otherwise.
 struct Display {
     bar: Option<ProgressBar>,
     said: String,
 }
 
 impl Display {
-    fn new(what: &str) -> Self {
+    fn new(description: &str) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
             bar.set_style(spinner());
-            bar.set_message(what.to_owned());
+            bar.set_message(description.to_owned());
             bar.enable_steady_tick(Duration::from_millis(120));
             bar
         });
@@ -309,20 +311,20 @@ impl Display {
     }
 }
 
-/// How much of something is done, how fast, and how long it will take; on a terminal only.
+/// A progress bar with bytes, rate and remaining time. Shown only on a terminal.
 pub struct BytesBar(Option<ProgressBar>);
 
 impl BytesBar {
-    /// Shows nothing before the first [`BytesBar::show`].
-    pub fn new(what: &str) -> Self {
+    /// Creates a bar that stays hidden until the first [`BytesBar::show`].
+    pub fn new(description: &str) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-            bar.with_message(what.to_owned())
+            bar.with_message(description.to_owned())
         });
         Self(bar)
     }
 
-    /// `total`: 0 when it is not known.
+    /// Updates the bar. `total` is 0 if unknown.
     pub fn show(&self, done: u64, total: u64) {
         let Some(bar) = &self.0 else { return };
         if total > 0 && bar.length().is_none() {
@@ -330,7 +332,7 @@ impl BytesBar {
             bar.set_style(styled(style));
         }
         if total > 0 {
-            // A guess until the copy is whole.
+            // The total is an estimate until the copy is complete.
             bar.set_length(total.max(done));
         }
         bar.set_position(done);

@@ -1,8 +1,7 @@
-//! Talks to the cluster: any member answers, and one that has a quorum is preferred.
+//! gRPC client for the cluster. Any member can respond; one with a quorum is preferred.
 //!
-//! Repeated are reads, and `Ask`, whose request id is chosen here: asking again with the same id does
-//! nothing twice. Every other change goes to one member that could be connected to, and is never sent
-//! again.
+//! Reads are retried, and so is `Ask`, which is idempotent because the client chooses the request
+//! ID. Any other change is never resent once it may have been proposed.
 
 use std::future::Future;
 use std::path::Path;
@@ -21,17 +20,17 @@ use crate::exit::{Kind, Stop};
 use crate::places::Places;
 use crate::quorum;
 
-/// How long one member may take to be connected to.
+/// Timeout for connecting to one member.
 const CONNECT_LIMIT: Duration = Duration::from_millis(1500);
-/// How long one member may take to answer a read.
+/// Timeout for a read from one member.
 const READ_LIMIT: Duration = Duration::from_secs(3);
-/// How long one member may take to answer a short change.
+/// Default timeout for a change.
 const CHANGE_LIMIT: Duration = Duration::from_secs(20);
 
-/// The generated client over one connection.
+/// The generated admin client for one connection.
 pub type Admin = AdminClient<Channel>;
 
-/// The cluster, by way of any of its members.
+/// A client that reaches the cluster through any of its members.
 #[derive(Clone)]
 pub struct Client {
     places: Places,
@@ -42,7 +41,7 @@ pub struct Client {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
-    /// The member with the best view.
+    /// The member with the most current view.
     Cluster,
     /// One member over TCP, with or without a quorum.
     Direct,
@@ -51,33 +50,33 @@ enum Route {
 }
 
 impl Client {
-    /// Connects to nobody yet.
-    pub fn new(places: Places) -> Self {
+    /// Creates a client without connecting.
+    pub fn new(config: Places) -> Self {
         Self {
-            places,
+            places: config,
             route: Route::Cluster,
             was_stale: Arc::default(),
         }
     }
 
-    /// A client of one particular member.
-    pub fn direct(places: Places) -> Self {
+    /// Creates a client for one specific member.
+    pub fn direct(config: Places) -> Self {
         Self {
             route: Route::Direct,
-            ..Self::new(places)
+            ..Self::new(config)
         }
     }
 
-    /// A client of the daemon that listens on this Unix socket.
+    /// Creates a client for the daemon that listens on this Unix socket.
     pub fn on_socket(path: &Path) -> Self {
-        let places = Places {
+        let config = Places {
             endpoints: vec![path.display().to_string()],
             token: None,
             tls: None,
         };
         Self {
             route: Route::Socket,
-            ..Self::new(places)
+            ..Self::new(config)
         }
     }
 
@@ -94,18 +93,18 @@ impl Client {
         Ok((address, status))
     }
 
-    /// The status according to the member with the best view.
+    /// Returns the status from the member with the most current view.
     ///
     /// # Errors
-    /// No member answered.
+    /// No member responds.
     pub async fn status(&self) -> Result<v1::Status, Stop> {
         Ok(self.best().await?.1)
     }
 
-    /// The endpoints, starting with the member that has the best view.
+    /// Returns the endpoints, starting with the member that has the most current view.
     ///
     /// # Errors
-    /// No member answered.
+    /// No member responds.
     pub async fn best_first(&self) -> Result<Vec<String>, Stop> {
         let mut order = self.places.endpoints.clone();
         if self.route == Route::Cluster {
@@ -120,30 +119,30 @@ impl Client {
         bounded_read(address, admin.get_status(v1::GetStatusRequest {})).await
     }
 
-    /// Where it looks.
+    /// Returns the configured endpoints.
     pub fn endpoints(&self) -> &[String] {
         &self.places.endpoints
     }
 
-    /// The token that changes need, to be kept out of what is written.
+    /// Returns the admin token, so that callers can redact it from their output.
     pub fn token(&self) -> Option<&str> {
         self.places.token.as_deref()
     }
 
-    /// Connects to one member.
+    /// Connects to the admin service of one member.
     ///
     /// # Errors
-    /// It cannot be reached, or the certificates will not do.
+    /// The member is unreachable or the TLS configuration is invalid.
     pub async fn connect(&self, address: &str) -> Result<Admin, Stop> {
         self.channel(address).await.map(AdminClient::new)
     }
 
-    /// A connection to one member, for any of its services.
+    /// Opens a channel to one member, for use with any service.
     ///
     /// # Errors
-    /// It cannot be reached, or the certificates will not do.
+    /// The member is unreachable or the TLS configuration is invalid.
     pub async fn channel(&self, address: &str) -> Result<Channel, Stop> {
-        let unreachable = |why: String| Stop::new(Kind::Unreachable, format!("{address}: {why}"));
+        let unreachable = |cause: String| Stop::new(Kind::Unreachable, format!("{address}: {cause}"));
         let scheme = if self.route == Route::Socket {
             "unix"
         } else if self.places.tls.is_some() {
@@ -170,20 +169,21 @@ impl Client {
             }
             endpoint = endpoint
                 .tls_config(config)
-                .map_err(|error| Stop::new(Kind::Usage, format!("TLS: {}", chain(&error))))?;
+                .map_err(|error| Stop::new(Kind::Usage, format!("invalid TLS configuration: {}", chain(&error))))?;
         }
-        // The connector's own limit covers TCP only; a frozen member would hang in TLS or HTTP/2.
+        // The connect timeout covers TCP only; a frozen member would hang the TLS or HTTP/2
+        // handshake.
         match tokio::time::timeout(CONNECT_LIMIT * 2, endpoint.connect()).await {
             Ok(Ok(channel)) => Ok(channel),
             Ok(Err(error)) => Err(unreachable(chain(&error))),
-            Err(_) => Err(unreachable("no answer".to_owned())),
+            Err(_) => Err(unreachable("connection timed out".to_owned())),
         }
     }
 
-    /// Puts the token on a request that changes something.
+    /// Wraps `message` in a request that carries the admin token.
     ///
     /// # Errors
-    /// There is no token, or it cannot be sent.
+    /// The token is missing or is not a valid header value.
     pub fn authorised<T>(&self, message: T) -> Result<Request<T>, Stop> {
         if self.route == Route::Socket {
             return Ok(Request::new(message));
@@ -191,13 +191,14 @@ impl Client {
         let Some(token) = &self.places.token else {
             return Err(Stop::new(
                 Kind::NotAllowed,
-                "changes need the cluster's token (--token-file, CLUSTERCTL_TOKEN or token_file)",
+                "this command requires the admin token (--token-file, CLUSTERCTL_TOKEN or \
+                 token_file)",
             ));
         };
         let value: MetadataValue<Ascii> = format!("Bearer {token}").parse().map_err(|_| {
             Stop::new(
                 Kind::Usage,
-                "the token holds characters that cannot be sent",
+                "the admin token contains invalid characters",
             )
         })?;
         let mut request = Request::new(message);
@@ -205,10 +206,10 @@ impl Client {
         Ok(request)
     }
 
-    /// Asks members in turn until one answers.
+    /// Sends a read to each member in turn until one responds.
     ///
     /// # Errors
-    /// Nobody answered, or somebody's answer is a refusal.
+    /// No member responds, or a member refuses the request.
     pub async fn read<T, F, Answer>(&self, call: F) -> Result<T, Stop>
     where
         F: Fn(Admin) -> Answer,
@@ -218,41 +219,43 @@ impl Client {
             .await
     }
 
-    /// The same, of any service.
+    /// Like [`Client::read`], for any service.
     ///
     /// # Errors
-    /// As above.
+    /// No member responds, or a member refuses the request.
     pub async fn read_on<T, F, Answer>(&self, call: F) -> Result<T, Stop>
     where
         F: Fn(Channel) -> Answer,
         Answer: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let mut tried = Vec::new();
+        let mut failures = Vec::new();
         for address in &self.best_first().await? {
             let channel = match self.channel(address).await {
                 Ok(channel) => channel,
-                Err(stop) if stop.kind == Kind::Unreachable => {
-                    tried.push(stop.text);
+                Err(error) if error.kind == Kind::Unreachable => {
+                    failures.push(error.text);
                     continue;
                 }
-                Err(stop) => return Err(stop),
+                Err(error) => return Err(error),
             };
             match bounded_read(address, call(channel)).await {
-                Err(stop) if stop.kind == Kind::Unreachable => tried.push(stop.text),
-                answer => return answer,
+                Err(error) if error.kind == Kind::Unreachable => failures.push(error.text),
+                response => return response,
             }
         }
-        Err(nobody(&tried))
+        Err(nobody(&failures))
     }
 
-    /// Sends a change, with the token, to the first member that can propose it: one that says that it could not has
-    /// proposed nothing, and the next is asked. Whatever else happened, it is never sent twice.
+    /// Sends a change, with the admin token, to the first member that can propose it.
+    ///
+    /// The next member is tried only if the previous one is known not to have proposed the change.
     ///
     /// # Errors
-    /// There is no token (nobody is asked then), nobody can propose it, it was refused, or its end is unknown.
+    /// The token is missing (nothing is sent), no member can propose the change, it is refused, or
+    /// its outcome is unknown.
     pub async fn change<M, T, F, Answer>(
         &self,
-        limit: Option<Duration>,
+        timeout: Option<Duration>,
         message: M,
         call: F,
     ) -> Result<T, Stop>
@@ -262,16 +265,16 @@ impl Client {
         Answer: Future<Output = Result<tonic::Response<T>, Status>>,
     {
         let call = |channel, request| call(AdminClient::new(channel), request);
-        self.change_on(limit, message, call).await
+        self.change_on(timeout, message, call).await
     }
 
-    /// The same, of any service.
+    /// Like [`Client::change`], for any service.
     ///
     /// # Errors
-    /// As above.
+    /// See [`Client::change`].
     pub async fn change_on<M, T, F, Answer>(
         &self,
-        limit: Option<Duration>,
+        timeout: Option<Duration>,
         message: M,
         call: F,
     ) -> Result<T, Stop>
@@ -280,67 +283,69 @@ impl Client {
         F: Fn(Channel, Request<M>) -> Answer,
         Answer: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        // Without a token nobody is asked.
+        // Fail before contacting any member if the token is missing.
         self.authorised(message.clone())?;
-        let limit = limit.unwrap_or(CHANGE_LIMIT);
+        let timeout = timeout.unwrap_or(CHANGE_LIMIT);
         let unknown = |text: String| Err(Stop::new(Kind::TimedOut, text));
-        let mut tried = Vec::new();
+        let mut failures = Vec::new();
         for address in &self.best_first().await? {
             let channel = match self.channel(address).await {
                 Ok(channel) => channel,
-                Err(stop) if stop.kind == Kind::Unreachable => {
-                    tried.push(stop.text);
+                Err(error) if error.kind == Kind::Unreachable => {
+                    failures.push(error.text);
                     continue;
                 }
-                Err(stop) => return Err(stop),
+                Err(error) => return Err(error),
             };
             let request = self.authorised(message.clone())?;
-            match tokio::time::timeout(limit, call(channel, request)).await {
-                Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                // From the transport, UNAVAILABLE means that the connection broke, and then nobody knows.
+            match tokio::time::timeout(timeout, call(channel, request)).await {
+                Ok(Ok(response)) => return Ok(response.into_inner()),
+                // UNAVAILABLE from the transport means that the connection broke, so the outcome is
+                // unknown.
                 Ok(Err(status)) if is_broken_connection(&status) => {
                     return unknown(format!(
-                        "{address}: the connection broke; whether it was done is unknown"
+                        "{address}: connection lost; the change may or may not have been \
+                         applied"
                     ));
                 }
-                // The contract: from the member it means that nothing was proposed.
+                // UNAVAILABLE from the member guarantees that nothing was proposed.
                 Ok(Err(status)) if status.code() == Code::Unavailable => {
-                    tried.push(format!("{address}: {}", status.message()));
+                    failures.push(format!("{address}: {}", status.message()));
                 }
                 Ok(Err(status)) => return Err(Stop::from_status(&status)),
                 Err(_) => {
                     return unknown(format!(
-                        "{address}: no answer in time; whether it was done is unknown"
+                        "{address}: no response in time; the change may or may not have been \
+                         applied"
                     ));
                 }
             }
         }
-        Err(nobody(&tried))
+        Err(nobody(&failures))
     }
 }
 
-/// Waits for the answer to a read. The error is `Unreachable` if another member should be tried.
+/// Waits for the response to a read. The error is `Unreachable` if another member should be tried.
 async fn bounded_read<T>(
     address: &str,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Stop> {
-    let why = match tokio::time::timeout(READ_LIMIT, call).await {
-        Ok(Ok(answer)) => return Ok(answer.into_inner()),
+    let cause = match tokio::time::timeout(READ_LIMIT, call).await {
+        Ok(Ok(response)) => return Ok(response.into_inner()),
         Ok(Err(status)) if is_elsewhere_better(&status) => status.message().to_owned(),
         Ok(Err(status)) => return Err(Stop::from_status(&status)),
-        Err(_) => "connected, but no answer".to_owned(),
+        Err(_) => "connected, but no response".to_owned(),
     };
-    Err(Stop::new(Kind::Unreachable, format!("{address}: {why}")))
+    Err(Stop::new(Kind::Unreachable, format!("{address}: {cause}")))
 }
 
-pub(crate) fn nobody(tried: &[String]) -> Stop {
+pub(crate) fn nobody(failures: &[String]) -> Stop {
     Stop::new(
         Kind::Unreachable,
-        format!("no member answered ({})", tried.join("; ")),
+        format!("no member responded ({})", failures.join("; ")),
     )
 }
 
-/// Whether another member might know better.
 fn is_elsewhere_better(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -348,12 +353,12 @@ fn is_elsewhere_better(status: &Status) -> bool {
     ) || is_broken_connection(status)
 }
 
-/// Whether it is the transport's word and not a member's.
+/// Returns whether `status` comes from the transport rather than from a member.
 pub fn is_broken_connection(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
 
-/// An error with its causes; the transport's own text alone says nothing.
+/// Formats an error with its causes. The top-level transport error alone is uninformative.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

@@ -1,30 +1,30 @@
-//! The question before anything dangerous.
+//! Confirmation prompts for dangerous commands.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use crate::exit::{Kind, Stop};
 
-/// Whether a question can be asked, or need not be: checked before anything is sent, so that a script
-/// without `--yes` ends the same way whatever the cluster is doing.
+/// Checks that a prompt is either possible or unnecessary. Call this before sending anything, so
+/// that a script without `--yes` fails the same way whatever the state of the cluster.
 ///
 /// # Errors
 /// There is no terminal and `--yes` was not given.
-pub fn possible(yes: bool, verb: &str) -> Result<(), Stop> {
+pub fn possible(yes: bool, command: &str) -> Result<(), Stop> {
     if yes || (io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Ok(());
     }
     Err(Stop::new(
         Kind::Usage,
-        format!("{verb} asks for a yes and there is no terminal to ask on: repeat it with --yes"),
+        format!("{command} requires confirmation, but there is no terminal; repeat the command with --yes"),
     ))
 }
 
-/// Asks on stderr.
+/// Prompts on stderr.
 ///
 /// # Errors
 /// The answer is not yes.
-pub fn ask(what: &str) -> Result<(), Stop> {
-    eprint!("{what}\nGo on? [y/N] ");
+pub fn ask(question: &str) -> Result<(), Stop> {
+    eprint!("{question}\nContinue? [y/N] ");
     io::stderr().flush().map_err(Stop::unexpected)?;
     let mut answer = String::new();
     io::stdin()
@@ -33,6 +33,6 @@ pub fn ask(what: &str) -> Result<(), Stop> {
         .map_err(Stop::unexpected)?;
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Stop::new(Kind::Usage, "not confirmed; nothing was asked")),
+        _ => Err(Stop::new(Kind::Usage, "not confirmed; nothing was changed")),
     }
 }

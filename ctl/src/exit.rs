@@ -1,44 +1,45 @@
-//! How clusterctl ends: one exit code a kind of ending, so that scripts can tell them apart.
+//! Errors and exit codes. Each kind of failure has its own code, so that scripts can distinguish
+//! them.
 
 use std::fmt;
 use std::process::ExitCode;
 
-/// What the help says of the codes; `docs` and tests use the same text.
+/// The exit code section of `--help`. A test checks that the documentation has the same text.
 pub const CODES: &str = "\
 Exit codes:
-  0  done
-  1  unexpected: a fault of this tool or of its surroundings
-  2  usage: the command line or its configuration will not do; nothing was asked
-  3  refused, with the reason; nothing changed
+  0  success
+  1  unexpected: an internal or environment error
+  2  usage: invalid command line or configuration; no request was sent
+  3  refused: the message gives the reason; nothing changed
   4  no member could be reached; nothing changed
-  5  timed out: how it ended, or will end, is unknown
+  5  timed out: the outcome is unknown
   6  not allowed: the token is missing or wrong; nothing changed
-  7  begun and failed; the message says what is so now
+  7  failed after starting: the message describes the current state
   8  doctor, scrub: a check did not pass";
 
-/// A kind of ending.
+/// The kind of failure, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A fault of this tool or of its surroundings.
+    /// An internal error, or an error in the environment.
     Unexpected,
-    /// The command line or its configuration will not do.
+    /// The command line or configuration is invalid.
     Usage,
-    /// Refused, with the reason.
+    /// The cluster refused the request.
     Refused,
     /// No member could be reached.
     Unreachable,
-    /// Timed out; unknown how it ended.
+    /// The request timed out and its outcome is unknown.
     TimedOut,
-    /// The token is missing or wrong.
+    /// The admin token is missing or wrong.
     NotAllowed,
-    /// Begun and failed.
+    /// The operation started but failed.
     Failed,
     /// A readiness check did not pass.
     NotReady,
 }
 
 impl Kind {
-    /// The exit code.
+    /// Returns the exit code.
     pub fn code(self) -> u8 {
         match self {
             Kind::Unexpected => 1,
@@ -52,7 +53,7 @@ impl Kind {
         }
     }
 
-    /// The word before the message.
+    /// Returns the prefix of the error message.
     fn word(self) -> &'static str {
         match self {
             Kind::Unexpected => "unexpected",
@@ -67,17 +68,17 @@ impl Kind {
     }
 }
 
-/// Why a command ended without being done.
+/// The error that ends a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stop {
-    /// Which kind.
+    /// The kind of failure.
     pub kind: Kind,
-    /// For people.
+    /// The message for the operator.
     pub text: String,
 }
 
 impl Stop {
-    /// An ending of this kind.
+    /// Creates an error of the given kind.
     pub fn new(kind: Kind, text: impl Into<String>) -> Self {
         Self {
             kind,
@@ -85,12 +86,12 @@ impl Stop {
         }
     }
 
-    /// A fault of this tool or its surroundings.
+    /// Creates an error for an internal or environmental failure.
     pub fn unexpected(error: impl fmt::Display) -> Self {
         Self::new(Kind::Unexpected, error.to_string())
     }
 
-    /// What the answer of a member means.
+    /// Converts a member's gRPC status.
     pub fn from_status(status: &tonic::Status) -> Self {
         use tonic::Code;
         let kind = match status.code() {
@@ -123,10 +124,10 @@ impl fmt::Display for Stop {
 
 impl std::error::Error for Stop {}
 
-/// Says on stderr why, and gives the code.
-pub fn report(stop: &Stop) -> ExitCode {
-    eprintln!("clusterctl: {stop}");
-    ExitCode::from(stop.kind.code())
+/// Prints the error on stderr and returns its exit code.
+pub fn report(error: &Stop) -> ExitCode {
+    eprintln!("clusterctl: {error}");
+    ExitCode::from(error.kind.code())
 }
 
 #[cfg(test)]

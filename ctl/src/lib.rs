@@ -1,7 +1,7 @@
-//! clusterctl as a library, so that its tests can print from fixed data.
+//! The implementation of clusterctl, as a library so that tests can render fixed data.
 //!
-//! One file a command in `commands/`; `client` talks to members, `view` holds what is shown (never a
-//! generated type), `output` writes it. Data goes to stdout, talk to stderr.
+//! `cli` defines the arguments, `client` connects to members, `output` formats the results and
+//! `commands` implements the commands. Data goes to stdout, messages to stderr.
 
 pub mod args;
 pub mod ask;

@@ -1,4 +1,4 @@
-//! clusterctl: parse, run, exit code.
+//! The `clusterctl` binary.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Writes data to stdout in the wanted format. Talk goes to stderr, elsewhere.
+//! Writes data to stdout in the requested format.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::ops::ControlFlow;
@@ -10,19 +10,19 @@ use console::Style;
 use crate::args::Format;
 use crate::exit::Stop;
 
-/// What a command found, in every form it can be written in.
+/// The result of a command, in every output format.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
-    /// For people.
+    /// Human-readable text.
     pub human: String,
-    /// For JSON and YAML.
+    /// The document for JSON and YAML.
     pub data: serde_json::Value,
-    /// For tsv; the first row names the columns.
+    /// The rows for TSV, starting with the header.
     pub rows: Vec<Vec<String>>,
 }
 
 impl Report {
-    /// A single value, such as a connection string: bare for people and in tsv.
+    /// Creates a report of a single value, such as a connection string.
     pub fn single(key: &str, value: &str) -> Self {
         Self {
             human: format!("{value}\n"),
@@ -31,10 +31,10 @@ impl Report {
         }
     }
 
-    /// The text in this format, ending with a line break.
+    /// Returns the report in `format`, ending with a newline.
     ///
     /// # Errors
-    /// YAML cannot express the data.
+    /// The data cannot be serialized as YAML.
     pub fn text(&self, format: Format) -> Result<String, Stop> {
         Ok(match format {
             Format::Table => self.human.clone(),
@@ -50,10 +50,10 @@ impl Report {
         })
     }
 
-    /// Writes it to stdout.
+    /// Writes the report to stdout.
     ///
     /// # Errors
-    /// stdout cannot be written; a reader that went away is no error.
+    /// Writing fails for a reason other than a broken pipe.
     pub fn write(&self, format: Format) -> Result<(), Stop> {
         let text = self.text(format)?;
         match print(&text) {
@@ -63,10 +63,10 @@ impl Report {
     }
 }
 
-/// Writes a part of something that goes on to stdout; breaks off when its reader went away.
+/// Writes one piece of a stream to stdout. Returns `Break` on a broken pipe.
 ///
 /// # Errors
-/// stdout cannot be written.
+/// Writing fails for any other reason.
 pub fn part(text: &str) -> Result<ControlFlow<()>, Stop> {
     match print(text) {
         Ok(()) => Ok(ControlFlow::Continue(())),
@@ -80,26 +80,26 @@ fn print(text: &str) -> io::Result<()> {
     out.write_all(text.as_bytes()).and_then(|()| out.flush())
 }
 
-/// A cell of tsv: a tab or line break would make another cell or line.
+/// Replaces the tabs and line breaks that would split a TSV cell.
 fn plain(cell: &str) -> String {
     cell.replace(['\t', '\n', '\r'], " ")
 }
 
-/// Colours, or none.
+/// Applies terminal colors if they are enabled.
 #[derive(Clone, Copy, Debug)]
 pub struct Paint {
     is_on: bool,
 }
 
 impl Paint {
-    /// Colours when stdout is a terminal and NO_COLOR is not set.
+    /// Enables colors if stdout is a terminal and `NO_COLOR` is not set.
     pub fn for_stdout() -> Self {
         Self {
             is_on: io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none(),
         }
     }
 
-    /// None.
+    /// Disables colors.
     pub fn plain() -> Self {
         Self { is_on: false }
     }
@@ -108,38 +108,38 @@ impl Paint {
         style.force_styling(self.is_on).apply_to(text).to_string()
     }
 
-    /// A heading.
+    /// Styles a heading.
     pub fn heading(self, text: &str) -> String {
         self.with(Style::new().bold(), text)
     }
 
-    /// As it should be.
+    /// Styles a healthy value.
     pub fn good(self, text: &str) -> String {
         self.with(Style::new().green(), text)
     }
 
-    /// A person must look.
+    /// Styles a problem that needs attention.
     pub fn bad(self, text: &str) -> String {
         self.with(Style::new().red().bold(), text)
     }
 
-    /// Odd.
+    /// Styles a warning.
     pub fn warn(self, text: &str) -> String {
         self.with(Style::new().yellow(), text)
     }
 }
 
-/// How a column stands.
+/// Column alignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Align {
-    /// Text.
+    /// For text.
     Left,
-    /// Numbers and positions.
+    /// For numbers and LSNs.
     Right,
 }
 
-/// A table with lines; `title` stands in the upper line, as Patroni's users know it. Colours of states
-/// are added when painting is on.
+/// Renders a table with `title` in its top border, as `patronictl` does. States and roles are
+/// colored if `paint` is enabled.
 pub fn table(title: &str, columns: &[(&str, Align)], rows: &[Vec<String>], paint: Paint) -> String {
     let style = ASCII_FULL_CONDENSED.header_separator(LineStyle::new('+', '-', '+', '+'));
     let mut table = Table::new();
@@ -177,7 +177,7 @@ pub fn table(title: &str, columns: &[(&str, Align)], rows: &[Vec<String>], paint
     text.join("\n")
 }
 
-/// The colour of a state or role, known by its word.
+/// Colors a cell that contains a known state or role.
 fn colour(cell: Cell, text: &str) -> Cell {
     use comfy_table::Color;
     match text {

@@ -1,4 +1,5 @@
-//! Where the members are and how to talk to them: flags, environment, file, in this order.
+//! Connection settings, taken from flags, the environment and `clusterctl.toml`, in that order of
+//! precedence.
 
 use std::path::{Path, PathBuf};
 
@@ -8,10 +9,10 @@ use serde::Deserialize;
 use crate::args::Global;
 use crate::exit::{Kind, Stop};
 
-/// Where a member on this host listens unless told otherwise.
+/// Default address of the member on this host.
 pub const LOCAL: &str = "localhost:8009";
 
-/// `clusterctl.toml`.
+/// The contents of `clusterctl.toml`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct File {
@@ -22,12 +23,12 @@ struct File {
     tls_key: Option<PathBuf>,
 }
 
-/// Certificates, read (PEM).
+/// TLS certificates and keys, in PEM format.
 #[derive(Clone, Debug)]
 pub struct Tls {
-    /// What members' certificates are checked with.
+    /// The CA certificates used to verify members.
     pub authority: Vec<u8>,
-    /// Certificate and key to show.
+    /// The client certificate and its private key.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
     /// The name to verify in the member's certificate; `None` uses the host of the endpoint.
     pub server_name: Option<String>,
@@ -36,11 +37,11 @@ pub struct Tls {
 /// Everything needed to reach the cluster.
 #[derive(Clone)]
 pub struct Places {
-    /// `host:port`, tried in this order. Never empty.
+    /// Addresses as `host:port`, in the order in which they are tried. Never empty.
     pub endpoints: Vec<String>,
-    /// Needed by changes.
+    /// The admin token, required for changes.
     pub token: Option<String>,
-    /// Plain text without.
+    /// TLS settings; `None` connects in plain text.
     pub tls: Option<Tls>,
 }
 
@@ -48,20 +49,20 @@ fn usage(text: impl Into<String>) -> Stop {
     Stop::new(Kind::Usage, text)
 }
 
-pub(crate) fn read(what: &str, path: &Path) -> Result<Vec<u8>, Stop> {
+pub(crate) fn read(option: &str, path: &Path) -> Result<Vec<u8>, Stop> {
     std::fs::read(path).map_err(|error| {
         usage(format!(
-            "{what}: could not read {}: {error}",
+            "{option}: could not read {}: {error}",
             path.display()
         ))
     })
 }
 
 impl Places {
-    /// Puts flags, environment and file together.
+    /// Combines flags, environment and configuration file.
     ///
     /// # Errors
-    /// A file that was named cannot be read or will not do.
+    /// A specified file is unreadable or invalid.
     pub fn find(global: &Global) -> Result<Self, Stop> {
         let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let home = variable("HOME").map(|home| PathBuf::from(home).join(".config/clusterctl.toml"));
@@ -70,10 +71,10 @@ impl Places {
         Self::put_together(global, &files, variable("CLUSTERCTL_TOKEN"))
     }
 
-    /// As [`Places::find`], with everything from outside as arguments.
+    /// Like [`ClientConfig::load`], with the candidate files and the environment's token passed in.
     ///
     /// # Errors
-    /// A file that was named cannot be read or will not do.
+    /// A specified file is unreadable or invalid.
     pub fn put_together(
         global: &Global,
         files: &[PathBuf],
@@ -101,7 +102,7 @@ impl Places {
         let token = match (&global.token_file, token, &file.token_file) {
             (Some(path), _, _) => Some(read_token(path)?),
             (None, Some(token), _) => Some(token),
-            // Reading needs no token, so one that only root may read stops nothing here.
+            // Reads need no token, so a token file that only root can read is not an error here.
             (None, None, Some(path)) => read_token(path).ok(),
             (None, None, None) => None,
         };
@@ -111,7 +112,7 @@ impl Places {
         let tls = match tls_ca {
             None if tls_cert.is_some() => {
                 return Err(usage(
-                    "a TLS certificate needs --tls-ca (or tls_ca) as well",
+                    "a TLS client certificate also requires --tls-ca (or tls_ca)",
                 ));
             }
             None => None,
@@ -133,7 +134,8 @@ impl Places {
         })
     }
 
-    /// The member on this host: the flag's first endpoint, else localhost.
+    /// Restricts the endpoints to the member on this host: the first of `--endpoints`, or
+    /// localhost.
     pub fn local(mut self, global: &Global) -> Self {
         self.endpoints = match global.endpoints.first() {
             Some(endpoint) => vec![endpoint.clone()],
@@ -151,7 +153,7 @@ fn load(path: &Path) -> Result<File, Stop> {
 
 pub(crate) fn read_token(path: &Path) -> Result<String, Stop> {
     let bytes = read("--token-file", path)?;
-    // As the members read theirs, which may have a byte order mark before it.
+    // Strip a byte order mark, as the members do.
     let text = String::from_utf8_lossy(&bytes);
     let text = text.trim_start_matches('\u{feff}').trim_end().to_owned();
     if text.is_empty() {
@@ -167,9 +169,9 @@ mod tests {
     use super::*;
     use crate::args::Arguments;
 
-    fn global(words: &[&str]) -> Global {
-        let words = [&["clusterctl"], words, &["list"]].concat();
-        Arguments::try_parse_from(words).expect("parses").global
+    fn global(args: &[&str]) -> Global {
+        let args = [&["clusterctl"], args, &["list"]].concat();
+        Arguments::try_parse_from(args).expect("parses").global
     }
 
     #[test]
@@ -182,15 +184,15 @@ mod tests {
         std::fs::write(&path, text).expect("written");
         let files = [dir.path().join("absent.toml"), path];
 
-        let found = Places::put_together(&global(&[]), &files, None).expect("found");
-        assert_eq!(found.endpoints, ["a:1", "b:2"]);
-        assert_eq!(found.token.as_deref(), Some("from-file"));
+        let config = Places::put_together(&global(&[]), &files, None).expect("found");
+        assert_eq!(config.endpoints, ["a:1", "b:2"]);
+        assert_eq!(config.token.as_deref(), Some("from-file"));
 
-        let words = ["--endpoints", "c:3,d:4"];
-        let found =
-            Places::put_together(&global(&words), &files, Some("env".into())).expect("found");
-        assert_eq!(found.endpoints, ["c:3", "d:4"]);
-        assert_eq!(found.token.as_deref(), Some("env"));
+        let args = ["--endpoints", "c:3,d:4"];
+        let config =
+            Places::put_together(&global(&args), &files, Some("env".into())).expect("found");
+        assert_eq!(config.endpoints, ["c:3", "d:4"]);
+        assert_eq!(config.token.as_deref(), Some("env"));
     }
 
     #[test]
@@ -198,15 +200,15 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("clusterctl.toml");
         std::fs::write(&path, "endpoint = \"a:1\"\n").expect("written");
-        for (words, files) in [
+        for (args, files) in [
             (vec!["--endpoints", "http://db1:8009/"], vec![]),
             (vec!["--token-file", "/nonexistent/token"], vec![]),
             (vec![], vec![path]),
         ] {
-            let stop = Places::put_together(&global(&words), &files, None)
+            let error = Places::put_together(&global(&args), &files, None)
                 .err()
                 .expect("refused");
-            assert_eq!(stop.kind, Kind::Usage, "{stop}");
+            assert_eq!(error.kind, Kind::Usage, "{error}");
         }
     }
 }

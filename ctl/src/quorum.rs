@@ -1,4 +1,4 @@
-//! Chooses the member to ask. One that is cut off from the others still answers, with old data.
+//! Chooses the member to query. A partitioned member still responds, but with stale data.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::exit::{Kind, Stop};
 /// Members report several times a second, so an older report suggests a broken link.
 const RECENT: Duration = Duration::from_secs(1);
 
-/// Whether the member that answered has been without a quorum for at least a lease.
+/// Returns whether the responding member has been without a quorum for at least one lease duration.
 pub fn is_stale(status: &v1::Status) -> bool {
     status.voters_total > 0 && !has_quorum(status)
 }
@@ -20,7 +20,7 @@ fn has_quorum(status: &v1::Status) -> bool {
     status.voters_up > status.voters_total / 2
 }
 
-/// Whether no other member can have a better view.
+/// Returns whether the view is recent enough that no other member can have a better one.
 fn is_current(status: &v1::Status) -> bool {
     let voters = status.members.iter().filter(|member| member.is_voter);
     let ages = voters.filter_map(|member| member.report_age_ms);
@@ -28,13 +28,14 @@ fn is_current(status: &v1::Status) -> bool {
     has_quorum(status) && recent.count() > status.voters_total as usize / 2
 }
 
-/// The first endpoint with a current view, or else the one with the newest view, and its status.
-/// All are asked at once, so that the timeouts of lost hosts do not add up.
+/// Returns the first endpoint with a current view, or else the one with the newest view, and its
+/// status. All endpoints are queried concurrently, so that the timeouts of unreachable hosts do not
+/// add up.
 ///
 /// # Errors
-/// No member answered.
+/// No member responds.
 pub async fn best_member(client: &Client) -> Result<(String, v1::Status), Stop> {
-    let ask = |address: &String| {
+    let query = |address: &String| {
         let (client, address) = (client.clone(), address.clone());
         tokio::spawn(async move {
             client
@@ -43,19 +44,19 @@ pub async fn best_member(client: &Client) -> Result<(String, v1::Status), Stop> 
                 .map(|status| (address, status))
         })
     };
-    let asked: Vec<_> = client.endpoints().iter().map(ask).collect();
-    let (mut answers, mut tried) = (Vec::new(), Vec::new());
-    for answer in asked {
-        match answer.await.map_err(Stop::unexpected)? {
-            Ok(answer) if is_current(&answer.1) => return Ok(answer),
-            Ok(answer) => answers.push(answer),
-            Err(stop) if stop.kind == Kind::Unreachable => tried.push(stop.text),
-            Err(stop) if answers.is_empty() => return Err(stop),
+    let tasks: Vec<_> = client.endpoints().iter().map(query).collect();
+    let (mut responses, mut failures) = (Vec::new(), Vec::new());
+    for response in tasks {
+        match response.await.map_err(Stop::unexpected)? {
+            Ok(response) if is_current(&response.1) => return Ok(response),
+            Ok(response) => responses.push(response),
+            Err(error) if error.kind == Kind::Unreachable => failures.push(error.text),
+            Err(error) if responses.is_empty() => return Err(error),
             Err(_) => {}
         }
     }
-    let best = answers
+    let best = responses
         .into_iter()
         .min_by_key(|(_, status)| Reverse((has_quorum(status), status.applied_index)));
-    best.ok_or_else(|| nobody(&tried))
+    best.ok_or_else(|| nobody(&failures))
 }

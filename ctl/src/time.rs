@@ -1,33 +1,33 @@
-//! Lengths and moments, as people read and write them. UTC only: two operators in two countries look
-//! at the same text.
+//! Parses and formats durations, timestamps and sizes. Timestamps are always in UTC, so that
+//! operators in different time zones see the same text.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Reads `30`, `30s`, `250ms`, `5min`, `1h`.
+/// Parses a duration such as `30`, `30s`, `250ms`, `5min` or `1h`.
 ///
 /// # Errors
-/// A sentence with the forms that would do.
+/// Returns a message that lists the accepted forms.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let end = text
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len());
     let (digits, unit) = text.split_at(end);
-    let bad = || format!("`{text}` is not a time (30, 30s, 250ms, 5min, 1h)");
-    let number: u64 = digits.parse().map_err(|_| bad())?;
+    let invalid = || format!("invalid duration `{text}` (expected for example 30, 30s, 250ms, 5min or 1h)");
+    let number: u64 = digits.parse().map_err(|_| invalid())?;
     let factor = match unit {
         "ms" => 1,
         "" | "s" => 1000,
         "min" | "m" => 60_000,
         "h" => 3_600_000,
-        _ => return Err(bad()),
+        _ => return Err(invalid()),
     };
     number
         .checked_mul(factor)
         .map(Duration::from_millis)
-        .ok_or_else(bad)
+        .ok_or_else(invalid)
 }
 
-/// `250 ms`, `2.7 s`, `12 min`, `3 h 5 min`, `2 d 4 h`.
+/// Formats a duration: `250 ms`, `2.7 s`, `12 min`, `3 h 5 min`, `2 d 4 h`.
 pub fn length(ms: u64) -> String {
     let seconds = ms / 1000;
     let pair = |big: u64, big_unit: &str, small: u64, small_unit: &str| match small {
@@ -43,7 +43,7 @@ pub fn length(ms: u64) -> String {
     }
 }
 
-/// `2026-11-21 23:40:11 UTC`.
+/// Formats a timestamp: `2026-11-21 23:40:11 UTC`.
 pub fn moment(unix_ms: u64) -> String {
     let seconds = unix_ms / 1000;
     let (days, of_day) = (seconds / 86_400, seconds % 86_400);
@@ -71,7 +71,7 @@ pub fn moment(unix_ms: u64) -> String {
     )
 }
 
-/// This host's wall clock, in Unix milliseconds.
+/// Returns this host's wall clock, in Unix milliseconds.
 pub fn now_unix_ms() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -80,7 +80,7 @@ pub fn now_unix_ms() -> u64 {
         })
 }
 
-/// `17 kB`, `4 MB`, `1.5 GB`; powers of 1024, as PostgreSQL has them.
+/// Formats a size in powers of 1024, as PostgreSQL does: `17 kB`, `4 MB`, `1.5 GB`.
 pub fn bytes(count: u64) -> String {
     let units = ["kB", "MB", "GB", "TB"];
     if count < 1024 {

@@ -1,4 +1,4 @@
-//! `backup`: base backups in the repository.
+//! Backup and recovery commands. This module implements `backup create` and `backup list`.
 
 use std::time::Duration;
 
@@ -13,16 +13,17 @@ use crate::output::{Align, Report, table};
 use crate::time::{length, moment};
 use crate::view::{MemberView, StatusView};
 
-/// A copy of a whole database takes as long as it takes.
+/// Generous, because a base backup of a large database can take hours.
 const LIMIT: Duration = Duration::from_secs(24 * 3600);
 
-/// In the metadata of a refusal: the member that can. `clusterd` knows the same word.
+/// Metadata key in a refusal that names the only member able to take the backup. Must match
+/// `clusterd`.
 const ONLY_MEMBER: &str = "clusterd-only-member";
 
-/// Runs one of them.
+/// Runs a `backup` subcommand.
 ///
 /// # Errors
-/// No member can, it failed, or nobody answered.
+/// No member can take the backup, the backup fails, or no member responds.
 pub async fn run(context: &Context, command: &BackupCommand) -> Result<(), Stop> {
     match command {
         BackupCommand::Create(args) => create(context, args).await,
@@ -39,22 +40,22 @@ async fn create(context: &Context, args: &CreateBackup) -> Result<(), Stop> {
         differential: args.differential,
         incremental: args.incremental,
     };
-    eprintln!("{} copies its PostgreSQL …", member.name);
-    let mut answer = ask(context, member, message.clone()).await?;
-    if let Err(refused) = &answer
+    eprintln!("Taking a base backup on {} …", member.name);
+    let mut response = ask(context, member, message.clone()).await?;
+    if let Err(refused) = &response
         && args.member.is_none()
-        && let Some(Ok(only)) = refused.metadata().get(ONLY_MEMBER).map(|it| it.to_str())
+        && let Some(Ok(only)) = refused.metadata().get(ONLY_MEMBER).map(|value| value.to_str())
         && only != member.name
     {
         let member = choose(&status, Some(only))?;
-        eprintln!("{}; {} does it …", refused.message(), member.name);
-        answer = ask(context, member, message).await?;
+        eprintln!("{}; taking the backup on {} instead …", refused.message(), member.name);
+        response = ask(context, member, message).await?;
     }
-    let backup = answer.map_err(|status| Stop::from_status(&status))?;
+    let backup = response.map_err(|status| Stop::from_status(&status))?;
     let mut report = Report::single(
         "text",
         &format!(
-            "Backup {} is stored ({}): {} bytes, consistent at {}, taken in {}",
+            "Backup {} completed ({}): {} bytes, consistent at {}, taken in {}",
             backup.id,
             backup.kind,
             backup.bytes,
@@ -66,7 +67,8 @@ async fn create(context: &Context, args: &CreateBackup) -> Result<(), Stop> {
     context.write(&report)
 }
 
-/// The refusal is the caller's to read.
+/// Requests a backup from `member`. A refusal is returned as the inner error for the caller to
+/// inspect.
 async fn ask(
     context: &Context,
     member: &MemberView,
@@ -75,51 +77,52 @@ async fn ask(
     let mut admin = context.client.connect(&member.peer).await?;
     let request = context.client.authorised(message)?;
     let bar = BytesBar::new("stored");
-    let taken = async {
-        let mut told = admin.create_backup(request).await?.into_inner();
-        while let Some(now) = told.message().await? {
-            match now.progress {
+    let completion = async {
+        let mut stream = admin.create_backup(request).await?.into_inner();
+        while let Some(update) = stream.message().await? {
+            match update.progress {
                 Some(progress) => bar.show(progress.stored_bytes, progress.total_bytes),
-                None => return Ok(now),
+                None => return Ok(update),
             }
         }
         Err(tonic::Status::unavailable(
-            "the member ended before the backup did: what is stored stays, and the next one goes on",
+            "the member stopped before the backup finished; the next backup resumes from the \
+             data already stored",
         ))
     };
-    let answer = tokio::time::timeout(LIMIT, taken).await;
-    answer.map_err(|_| Stop::new(Kind::TimedOut, "no answer within a day"))
+    let response = tokio::time::timeout(LIMIT, completion).await;
+    response.map_err(|_| Stop::new(Kind::TimedOut, "the backup did not finish within a day"))
 }
 
-/// A standby that streams, if there is one: a copy costs the server that makes it.
+/// Chooses the member to back up. Prefers a streaming standby to keep the load off the primary.
 fn choose<'a>(status: &'a StatusView, wanted: Option<&str>) -> Result<&'a MemberView, Stop> {
     if let Some(name) = wanted {
         let found = status.members.iter().find(|member| member.name == name);
-        return found.ok_or_else(|| Stop::new(Kind::Usage, format!("{name} is no member")));
+        return found.ok_or_else(|| Stop::new(Kind::Usage, format!("{name} is not a member of the cluster")));
     }
     let is_corrupt = |member: &MemberView| {
         status.checks.iter().any(|check| {
             check.name == DATA_INTEGRITY && check.has_failed() && check.subject() == member.name
         })
     };
-    let can = |state: &'static str| {
+    let healthy_in_state = |state: &'static str| {
         move |member: &&MemberView| member.state == state && !is_corrupt(member)
     };
     let mut members = status.members.iter();
     members
-        .find(can("streaming"))
-        .or_else(|| status.members.iter().find(can("running")))
-        .ok_or_else(|| Stop::new(Kind::Refused, "no member's PostgreSQL can be copied now"))
+        .find(healthy_in_state("streaming"))
+        .or_else(|| status.members.iter().find(healthy_in_state("running")))
+        .ok_or_else(|| Stop::new(Kind::Refused, "no member is available for a backup"))
 }
 
 async fn list(context: &Context) -> Result<(), Stop> {
-    let answer = context
+    let response = context
         .client
         .read(|mut admin| async move { admin.list_backups(v1::ListBackupsRequest {}).await })
         .await?;
-    if let Some(why) = &answer.not_read {
-        eprintln!("The repository cannot be read here: {why}");
-        eprintln!("These are the backups that the cluster itself knows of:");
+    if let Some(error) = &response.not_read {
+        eprintln!("Could not read the repository from this member: {error}");
+        eprintln!("Showing the backups in the cluster's catalog instead:");
     }
     let columns = [
         ("Backup", Align::Left),
@@ -132,29 +135,29 @@ async fn list(context: &Context) -> Result<(), Stop> {
         ("PostgreSQL", Align::Right),
         ("Kind", Align::Left),
     ];
-    let cells: Vec<Vec<String>> = answer
+    let cells: Vec<Vec<String>> = response
         .backups
         .iter()
-        .map(|it| {
+        .map(|backup| {
             vec![
-                it.id.clone(),
-                it.member.clone(),
-                it.epoch.to_string(),
-                it.timeline.to_string(),
-                moment(u64::try_from(it.ended_unix_ms).unwrap_or(0)),
-                it.end.clone(),
-                it.bytes.to_string(),
-                it.major.to_string(),
-                it.kind.clone(),
+                backup.id.clone(),
+                backup.member.clone(),
+                backup.epoch.to_string(),
+                backup.timeline.to_string(),
+                moment(u64::try_from(backup.ended_unix_ms).unwrap_or(0)),
+                backup.end.clone(),
+                backup.bytes.to_string(),
+                backup.major.to_string(),
+                backup.kind.clone(),
             ]
         })
         .collect();
     let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
-    let data: Vec<serde_json::Value> = answer.backups.iter().map(document).collect();
+    let data: Vec<serde_json::Value> = response.backups.iter().map(document).collect();
     context.write(&Report {
         human: table(
-            &format!("Backups in {}", answer.repository),
+            &format!("Backups in {}", response.repository),
             &columns,
             &cells,
             context.paint,

@@ -1,6 +1,7 @@
-//! `bundle`: one file with what every reachable member knows of the cluster and of itself, for whoever
-//! helps. A member that does not answer is named in it. Secrets stay where they are: members take theirs
-//! out, and the token used here is taken out once more.
+//! `bundle`: collects diagnostics from every reachable member into one archive.
+//!
+//! Unreachable members are listed in the archive. Each member redacts its own secrets, and the
+//! admin token used by this command is redacted again here.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -20,181 +21,182 @@ use crate::output::Report;
 use crate::time::{moment, now_unix_ms};
 use crate::view::{HistoryView, SettingsView, StatusView};
 
-/// How long one member may take for one answer.
+/// Timeout for one call to one member.
 const ASK_LIMIT: Duration = Duration::from_secs(10);
-/// So many places are asked at most.
+/// Maximum number of addresses to contact.
 const MOST_PLACES: usize = 100;
 
-/// Everything found, as it goes into the file.
+/// The contents of the bundle.
 #[derive(Debug, Default)]
 struct Collection {
-    /// Path inside the file, and text.
+    /// Path within the archive, and contents.
     files: Vec<(String, String)>,
-    /// Members that answered.
+    /// Members that responded.
     members: BTreeSet<String>,
     /// What could not be collected, and why.
     problems: Vec<String>,
     cluster: String,
 }
 
-/// Collects and writes.
+/// Collects the diagnostics and writes the archive.
 ///
 /// # Errors
-/// No member answered, or the file cannot be written.
+/// No member responds, or the file cannot be written.
 pub async fn run(context: &Context, args: &Bundle) -> Result<(), Stop> {
     if let Some(path) = &args.file {
         check_name(path)?;
     }
-    let found = collect(context).await?;
-    let path = args.file.clone().unwrap_or_else(|| default_name(&found));
+    let collection = collect(context).await?;
+    let path = args.file.clone().unwrap_or_else(|| default_name(&collection));
     check_name(&path)?;
     let secret = context.client.token();
-    write(&path, &found, secret).map_err(|error| {
+    write(&path, &collection, secret).map_err(|error| {
         let text = format!("could not write {}: {error}", path.display());
         Stop::new(Kind::Usage, text)
     })?;
-    for problem in &found.problems {
+    for problem in &collection.problems {
         eprintln!("clusterctl: {problem}");
     }
-    let members: Vec<&str> = found.members.iter().map(String::as_str).collect();
+    let members: Vec<&str> = collection.members.iter().map(String::as_str).collect();
     let mut report = Report::single("file", &path.display().to_string());
     report.data = serde_json::json!({
         "file": path.display().to_string(),
         "members": members,
-        "problems": found.problems,
+        "problems": collection.problems,
     });
     context.write(&report)
 }
 
 fn check_name(path: &Path) -> Result<(), Stop> {
-    let is_known = path.to_string_lossy().ends_with(".tar.zst");
-    let text = match (is_known, path.exists()) {
+    let has_extension = path.to_string_lossy().ends_with(".tar.zst");
+    let text = match (has_extension, path.exists()) {
         (true, false) => return Ok(()),
         (false, _) => format!(
-            "{}: a name that ends in .tar.zst is expected",
+            "{}: the file name must end in .tar.zst",
             path.display()
         ),
-        (true, true) => format!("{} exists already", path.display()),
+        (true, true) => format!("{} already exists", path.display()),
     };
     Err(Stop::new(Kind::Usage, text))
 }
 
-fn default_name(found: &Collection) -> PathBuf {
+fn default_name(collection: &Collection) -> PathBuf {
     let digits = |c: char| c.is_ascii_digit();
     let when: String = moment(now_unix_ms())
         .chars()
         .filter(|c| digits(*c))
         .collect();
-    let cluster = match found.cluster.as_str() {
+    let cluster = match collection.cluster.as_str() {
         "" => "cluster",
         name => name,
     };
     PathBuf::from(format!("{cluster}-{when}.tar.zst"))
 }
 
-/// Asks every place that was given, and every member they name.
+/// Contacts every configured endpoint and every member that they list.
 async fn collect(context: &Context) -> Result<Collection, Stop> {
-    let mut found = Collection::default();
-    let mut places: Vec<String> = context.client.endpoints().to_vec();
+    let mut collection = Collection::default();
+    let mut endpoints: Vec<String> = context.client.endpoints().to_vec();
     let (mut named, mut unreached) = (BTreeSet::new(), Vec::new());
     let mut next = 0;
-    while let Some(place) = places.get(next).filter(|_| next < MOST_PLACES).cloned() {
+    while let Some(endpoint) = endpoints.get(next).filter(|_| next < MOST_PLACES).cloned() {
         next += 1;
-        let answer = match context.client.connect(&place).await {
+        let response = match context.client.connect(&endpoint).await {
             Ok(mut admin) => ask(admin.get_status(v1::GetStatusRequest {}))
                 .await
                 .map(|status| (admin, status)),
-            Err(stop) if stop.kind == Kind::Usage => return Err(stop),
-            Err(stop) => Err(stop.text),
+            Err(failure) if failure.kind == Kind::Usage => return Err(failure),
+            Err(failure) => Err(failure.text),
         };
-        let (admin, status) = match answer {
-            Ok(answer) => answer,
-            Err(why) => {
-                unreached.push(format!("{place}: {why}"));
+        let (admin, status) = match response {
+            Ok(response) => response,
+            Err(error) => {
+                unreached.push(format!("{endpoint}: {error}"));
                 continue;
             }
         };
         for member in &status.members {
             named.insert(member.name.clone());
-            let peer = member.addresses.as_ref().map(|it| it.peer.clone());
-            places.extend(peer.filter(|it| !it.is_empty() && !places.contains(it)));
+            let peer = member.addresses.as_ref().map(|addresses| addresses.peer.clone());
+            endpoints.extend(peer.filter(|address| !address.is_empty() && !endpoints.contains(address)));
         }
-        if found.members.insert(status.answered_by.clone()) {
-            found.cluster.clone_from(&status.cluster);
-            of_member(context, admin, &status, &mut found).await;
+        if collection.members.insert(status.answered_by.clone()) {
+            collection.cluster.clone_from(&status.cluster);
+            of_member(context, admin, &status, &mut collection).await;
         }
     }
-    if found.members.is_empty() {
-        let text = format!("no member answered ({})", unreached.join("; "));
+    if collection.members.is_empty() {
+        let text = format!("no member responded ({})", unreached.join("; "));
         return Err(Stop::new(Kind::Unreachable, text));
     }
-    let silent = named.difference(&found.members);
-    let mut problems: Vec<String> = silent.map(|it| format!("{it} did not answer")).collect();
+    let missing = named.difference(&collection.members);
+    let mut problems: Vec<String> = missing.map(|name| format!("{name} did not respond")).collect();
     problems.extend(unreached);
-    problems.append(&mut found.problems);
-    found.problems = problems;
-    let about = about(&found);
-    found.files.insert(0, ("README.txt".to_owned(), about));
-    Ok(found)
+    problems.append(&mut collection.problems);
+    collection.problems = problems;
+    let readme_text = about(&collection);
+    collection.files.insert(0, ("README.txt".to_owned(), readme_text));
+    Ok(collection)
 }
 
-/// One call, with a limit; the answer or a sentence.
+/// Awaits one call with a timeout.
 async fn ask<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, String> {
     match tokio::time::timeout(ASK_LIMIT, call).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(Stop::from_status(&status).text),
-        Err(_) => Err("no answer in time".to_owned()),
+        Err(_) => Err("no response in time".to_owned()),
     }
 }
 
-/// Everything one member can tell.
+/// Collects all files from one member.
 async fn of_member(
     context: &Context,
     mut admin: Admin,
     status: &v1::Status,
-    found: &mut Collection,
+    collection: &mut Collection,
 ) {
-    let me = &status.answered_by;
+    let member = &status.answered_by;
     let (texts, mut problems) = told(&mut admin, status).await;
-    // The member takes its secrets out of what it has told openly, too: an operator may have typed one.
+    // Have the member redact its public responses too: an operator may have typed a secret into
+    // them.
     let request = v1::LocalCollectRequest {
         also: texts.clone(),
     };
     let collected = match context.client.authorised(request) {
         Ok(request) => ask(admin.local_collect(request)).await,
-        Err(stop) => Err(stop.text),
+        Err(failure) => Err(failure.text),
     };
     let files = match collected {
         Ok(collected) => {
             problems.extend(collected.problems);
             collected.files
         }
-        Err(why) => {
-            problems.push(format!("config, log and control data are missing: {why}"));
+        Err(error) => {
+            problems.push(format!("could not collect configuration, log and control data: {error}"));
             texts
         }
     };
     for file in files {
-        // A name is one of this folder, whatever a member says.
+        // Do not let a file name from a member escape its directory.
         let name = file.name.replace(['/', '\\'], "_");
-        found
+        collection
             .files
-            .push((format!("members/{me}/{name}"), file.text));
+            .push((format!("members/{member}/{name}"), file.text));
     }
     let problems = problems.into_iter();
-    found
+    collection
         .problems
-        .extend(problems.map(|problem| format!("{me}: {problem}")));
+        .extend(problems.map(|problem| format!("{member}: {problem}")));
 }
 
-/// What a member tells everybody, and what it did not.
+/// Returns the files that need no admin token, and an error for each one that is missing.
 async fn told(admin: &mut Admin, status: &v1::Status) -> (Vec<v1::CollectedFile>, Vec<String>) {
     let history = ask(admin.get_history(v1::GetHistoryRequest { limit: 0 })).await;
-    let history = history.map(|it| it.entries.iter().map(HistoryView::from).collect::<Vec<_>>());
+    let history = history.map(|reply| reply.entries.iter().map(HistoryView::from).collect::<Vec<_>>());
     let settings = ask(admin.get_settings(v1::GetSettingsRequest {})).await;
-    let settings = settings.map(|it| SettingsView::from(&it));
+    let settings = settings.map(|reply| SettingsView::from(&reply));
     let all = [
         ("status.json", json(Ok(StatusView::from(status)))),
         ("history.json", json(history)),
@@ -208,7 +210,7 @@ async fn told(admin: &mut Admin, status: &v1::Status) -> (Vec<v1::CollectedFile>
                 name: name.to_owned(),
                 text,
             }),
-            Err(why) => problems.push(format!("{name}: {why}")),
+            Err(error) => problems.push(format!("{name}: {error}")),
         }
     }
     (files, problems)
@@ -218,10 +220,10 @@ fn json(data: Result<impl Serialize, String>) -> Result<String, String> {
     serde_json::to_string_pretty(&data?).map_err(|error| error.to_string())
 }
 
-/// What would happen without the primary, and why each member is what it is.
+/// Returns the `explain` output for the loss of the primary and for each member.
 async fn decisions(admin: &mut Admin, status: &v1::Status) -> String {
     let mut text = String::new();
-    let members = status.members.iter().map(|it| it.name.clone());
+    let members = status.members.iter().map(|member| member.name.clone());
     for member in std::iter::once(String::new()).chain(members) {
         let heading = match member.as_str() {
             "" => "If the primary died now",
@@ -229,29 +231,29 @@ async fn decisions(admin: &mut Admin, status: &v1::Status) -> String {
         };
         let _ = writeln!(text, "{heading}:");
         match ask(admin.explain(v1::ExplainRequest { member })).await {
-            Ok(answer) => {
-                for line in answer.lines {
+            Ok(response) => {
+                for line in response.lines {
                     let _ = writeln!(text, "  {} ({})", line.text, line.code);
                 }
             }
-            Err(why) => {
-                let _ = writeln!(text, "  could not be asked: {why}");
+            Err(error) => {
+                let _ = writeln!(text, "  request failed: {error}");
             }
         }
     }
     text
 }
 
-/// What is in the file, for whoever opens it.
-fn about(found: &Collection) -> String {
+/// Returns the bundle's README.
+fn about(collection: &Collection) -> String {
     let mut text = format!(
-        "Cluster {}, collected {} by clusterctl {}.\n\nAnswered: {}\n",
-        found.cluster,
+        "Cluster {}, collected {} by clusterctl {}.\n\nMembers that responded: {}\n",
+        collection.cluster,
         moment(now_unix_ms()),
         env!("CARGO_PKG_VERSION"),
-        found.members.iter().cloned().collect::<Vec<_>>().join(", ")
+        collection.members.iter().cloned().collect::<Vec<_>>().join(", ")
     );
-    match found.problems.as_slice() {
+    match collection.problems.as_slice() {
         [] => text.push_str("Nothing is missing.\n"),
         problems => {
             text.push_str("\nMissing:\n");
@@ -261,15 +263,16 @@ fn about(found: &Collection) -> String {
         }
     }
     text.push_str(
-        "\nEach member's folder holds what that member knew: status, history, settings, what it\n\
-         would decide, its config, the end of its log and its control data. Secrets are replaced\n\
-         by ***. PostgreSQL's own log is not here: it may hold rows.\n",
+        "\nEach member's directory contains its view of the status, history and settings, \
+         its\n`explain` output, its configuration, the end of its log and its control data. \
+         Secrets are\nreplaced by ***. The PostgreSQL log is not included because it may \
+         contain row data.\n",
     );
     text
 }
 
-/// Readable by its owner alone; never over something else.
-fn write(path: &Path, found: &Collection, secret: Option<&str>) -> std::io::Result<()> {
+/// Writes the archive with mode 0600. Never overwrites an existing file.
+fn write(path: &Path, collection: &Collection, secret: Option<&str>) -> std::io::Result<()> {
     let mut options = OpenOptions::new();
     let file: File = options
         .write(true)
@@ -278,9 +281,9 @@ fn write(path: &Path, found: &Collection, secret: Option<&str>) -> std::io::Resu
         .open(path)?;
     let mut archive = tar::Builder::new(zstd::Encoder::new(file, 0)?);
     let seconds = now_unix_ms() / 1000;
-    let root = path.file_name().map(|it| it.to_string_lossy().into_owned());
+    let root = path.file_name().map(|name| name.to_string_lossy().into_owned());
     let root = root.unwrap_or_default().replace(".tar.zst", "");
-    for (name, text) in &found.files {
+    for (name, text) in &collection.files {
         let text = match secret.filter(|secret| secret.len() >= 4) {
             Some(secret) => text.replace(secret, "***"),
             None => text.clone(),

@@ -12,7 +12,7 @@ use crate::view::{CheckView, StatusView};
 /// Prints the checks.
 ///
 /// # Errors
-/// No member answered, or a check did not pass.
+/// No member responds, or a check does not pass.
 pub async fn run(context: &Context) -> Result<(), Stop> {
     let mut status = context.status().await?;
     if status.checks.is_empty() {
@@ -35,7 +35,7 @@ pub async fn run(context: &Context) -> Result<(), Stop> {
     }
 }
 
-/// The checks in every output format.
+/// Renders the checks in every output format.
 pub fn render(status: &StatusView, paint: Paint) -> Report {
     let title = format!("Failover readiness, as reported by {}", status.answered_by);
     let mut human = format!("{}\n", paint.heading(&title));

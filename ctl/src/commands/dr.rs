@@ -1,5 +1,5 @@
-//! `dr status`: what was promised about getting data back, and whether it is kept. The member that answers judges;
-//! here it is put into words.
+//! `dr status`: shows the recovery objectives and whether they are met, as evaluated by the
+//! responding member.
 
 use std::fmt::Write as _;
 
@@ -18,14 +18,14 @@ const COLUMNS: [(&str, Align); 6] = [
     ("What", Align::Left),
 ];
 
-/// The report.
+/// Renders the report.
 pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = status.objectives.iter().map(cells).collect();
     let mut rows = vec![COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
     let mut human = table("", &COLUMNS, &cells, paint);
-    let (is_kept, text) = sentence(&status.objectives, now);
-    human.push_str(&match is_kept {
+    let (is_met, text) = sentence(&status.objectives, now);
+    human.push_str(&match is_met {
         true => paint.good(&text),
         false => paint.bad(&text),
     });
@@ -38,8 +38,8 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
         };
         let _ = writeln!(human, "{:<13}{line}", "Restorable");
     }
-    for (name, found) in schedules(status) {
-        let (is_good, text) = newest(name, found, now);
+    for (name, job) in schedules(status) {
+        let (is_good, text) = newest(name, job, now);
         let line = match is_good {
             true => text,
             false => paint.bad(&text),
@@ -50,7 +50,7 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
         human,
         data: json!({
             "summary": text,
-            "is_kept": is_kept,
+            "is_kept": is_met,
             "objectives": status.objectives,
             "audit": status.audit,
             "backups": status.backups,
@@ -61,17 +61,17 @@ pub fn report(status: &StatusView, now: u64, paint: Paint) -> Report {
     }
 }
 
-/// From when on every moment can be restored, as far as the archive shows; whether all is well with it.
+/// Returns whether the WAL archive audit is clean, and a description of the recovery window.
 pub fn restorable(audit: &AuditView, now: u64) -> (bool, String) {
     let age = |at: u64| length(now.saturating_sub(at));
     let mut parts = Vec::new();
-    if let Some(found) = audit.found_unix_ms {
+    if let Some(audited_at) = audit.found_unix_ms {
         parts.push(match (&audit.first_backup, audit.first_unix_ms) {
             (Some(backup), Some(at)) => {
-                format!("every moment since {} (backup {backup})", moment(at))
+                format!("any point since {} (backup {backup})", moment(at))
             }
-            _ if audit.backups == 0 => "nothing: there is no backup".to_owned(),
-            _ => "no moment after the hole: take a backup".to_owned(),
+            _ if audit.backups == 0 => "nothing: no backup exists".to_owned(),
+            _ => "nothing after the WAL gap: take a new backup".to_owned(),
         });
         if audit.missing > 0 {
             let named = audit.missing_names.len() as u64;
@@ -80,7 +80,7 @@ pub fn restorable(audit: &AuditView, now: u64) -> (bool, String) {
                 more => format!(" and {more} more"),
             };
             parts.push(format!(
-                "HOLE in the archive: {} missing: {}{more}",
+                "WAL GAP in the archive: {} missing: {}{more}",
                 match audit.missing {
                     1 => "1 segment is".to_owned(),
                     many => format!("{many} segments are"),
@@ -88,18 +88,18 @@ pub fn restorable(audit: &AuditView, now: u64) -> (bool, String) {
                 audit.missing_names.join(", ")
             ));
         }
-        parts.extend(audit.problems.iter().map(|it| format!("WRONG: {it}")));
+        parts.extend(audit.problems.iter().map(|problem| format!("ERROR: {problem}")));
         parts.push(format!(
-            "{} segments looked at {} ago by {}",
+            "{} segments checked {} ago by {}",
             audit.segments,
-            age(found),
+            age(audited_at),
             audit.member
         ));
     }
-    if let Some(why) = &audit.failure {
+    if let Some(error) = &audit.failure {
         let ago = age(audit.looked_unix_ms);
         parts.push(format!(
-            "{} could NOT look at it {ago} ago: {why}",
+            "audit by {} FAILED {ago} ago: {error}",
             audit.member
         ));
     }
@@ -107,7 +107,7 @@ pub fn restorable(audit: &AuditView, now: u64) -> (bool, String) {
     (is_good, parts.join("; "))
 }
 
-/// What there is a schedule of, under the name it is shown with.
+/// Returns the scheduled jobs (backup, verification, pruning) with their labels.
 pub fn schedules(status: &StatusView) -> Vec<(&'static str, &BackupsView)> {
     [
         ("Backup", &status.backups),
@@ -115,62 +115,64 @@ pub fn schedules(status: &StatusView) -> Vec<(&'static str, &BackupsView)> {
         ("Pruning", &status.prunings),
     ]
     .into_iter()
-    .filter_map(|(name, found)| Some((name, found.as_ref()?)))
+    .filter_map(|(name, job)| Some((name, job.as_ref()?)))
     .collect()
 }
 
-/// Whether everything that was promised is kept; and which of it is not, and since when.
+/// Returns whether no objective is breached, and a one-line summary of all objectives.
 pub fn sentence(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
     let named = |verdict: &str| -> Vec<&ObjectiveView> {
         let all = objectives.iter();
-        all.filter(|it| it.verdict == verdict).collect()
+        all.filter(|objective| objective.verdict == verdict).collect()
     };
-    let (kept, broken, unknown) = (named("ok"), named("breached"), named("not measured"));
+    let (met, breached, unknown) = (named("ok"), named("breached"), named("not measured"));
     let names = |all: &[&ObjectiveView]| -> String {
-        let names: Vec<&str> = all.iter().map(|it| it.name.as_str()).collect();
+        let names: Vec<&str> = all.iter().map(|objective| objective.name.as_str()).collect();
         names.join(", ")
     };
-    if kept.is_empty() && broken.is_empty() && unknown.is_empty() {
-        let text = "Nothing is promised: `clusterctl settings set rto=10min rpo=2min`";
+    if met.is_empty() && breached.is_empty() && unknown.is_empty() {
+        let text = "No recovery objectives are set; set them with `clusterctl settings set rto=10min \
+         rpo=2min`";
         return (true, text.to_owned());
     }
     let mut parts = Vec::new();
-    if !kept.is_empty() {
-        parts.push(format!("kept: {}", names(&kept)));
+    if !met.is_empty() {
+        parts.push(format!("met: {}", names(&met)));
     }
-    for it in &broken {
-        parts.push(match it.since_unix_ms {
+    for objective in &breached {
+        parts.push(match objective.since_unix_ms {
             Some(at) => format!(
-                "NOT kept: {} since {} ({})",
-                it.name,
+                "BREACHED: {} since {} ({})",
+                objective.name,
                 moment(at),
                 length(now.saturating_sub(at))
             ),
-            None => format!("NOT kept: {}, and never was: {}", it.name, it.of),
+            None => format!("BREACHED: {}, never met: {}", objective.name, objective.of),
         });
     }
-    for it in &unknown {
-        parts.push(format!("not known: {}, {}", it.name, it.of));
+    for objective in &unknown {
+        parts.push(format!("not measured: {}, {}", objective.name, objective.of));
     }
-    (broken.is_empty(), parts.join("; "))
+    (breached.is_empty(), parts.join("; "))
 }
 
-fn cells(it: &ObjectiveView) -> Vec<String> {
+fn cells(objective: &ObjectiveView) -> Vec<String> {
     let time = |ms: Option<u64>| ms.map(length).unwrap_or_default();
     vec![
-        it.name.clone(),
-        time(it.limit_ms),
-        time(it.measured_ms),
-        it.at_unix_ms.map(moment).unwrap_or_default(),
-        it.verdict.clone(),
-        it.of.clone(),
+        objective.name.clone(),
+        time(objective.limit_ms),
+        time(objective.measured_ms),
+        objective.at_unix_ms.map(moment).unwrap_or_default(),
+        objective.verdict.clone(),
+        objective.of.clone(),
     ]
 }
 
-/// Whether the newest of a kind that is over went well; the newest good one, the schedule, and how the newest stands.
-pub fn newest(name: &str, found: &BackupsView, now: u64) -> (bool, String) {
+/// Describes a scheduled job: its last success, its schedule and its latest run. The flag is false
+/// if the latest run failed.
+pub fn newest(name: &str, job: &BackupsView, now: u64) -> (bool, String) {
     let age = |at: u64| length(now.saturating_sub(at));
-    let mut text = match &found.newest_stored {
+    let mut text = match &job.newest_stored {
         Some(run) => format!(
             "{} {} ago by {}{}",
             came_to(run),
@@ -178,58 +180,58 @@ pub fn newest(name: &str, found: &BackupsView, now: u64) -> (bool, String) {
             run.member,
             size(run)
         ),
-        None if name == "Backup" => "none is stored by the schedule yet".to_owned(),
-        None => "none went well by the schedule yet".to_owned(),
+        None if name == "Backup" => "no scheduled backup has completed yet".to_owned(),
+        None => "no scheduled run has succeeded yet".to_owned(),
     };
-    let _ = write!(text, "; schedule {}", found.schedule);
-    if let Some(at) = found.next_unix_ms {
+    let _ = write!(text, "; schedule {}", job.schedule);
+    if let Some(at) = job.next_unix_ms {
         let _ = write!(text, ", next {}", moment(at));
     }
-    let Some(run) = &found.newest else {
+    let Some(run) = &job.newest else {
         return (true, text);
     };
     if run.ended_unix_ms.is_none() {
-        let does = match name {
-            "Backup" => "takes one",
-            _ => "is at one",
+        let activity = match name {
+            "Backup" => "has been taking a backup",
+            _ => "has been running it",
         };
         let _ = write!(
             text,
-            "; {} {does} since {}",
+            "; {} {activity} for {}",
             run.member,
             age(run.began_unix_ms)
         );
         return (true, text);
     }
-    let Some(why) = &run.failure else {
+    let Some(error) = &run.failure else {
         return (true, text);
     };
     let ended = age(run.ended_unix_ms.unwrap_or(now));
     let _ = write!(
         text,
-        "; attempt {} of {} FAILED {ended} ago: {why}",
+        "; attempt {} on {} FAILED {ended} ago: {error}",
         run.attempt, run.member
     );
     (false, text)
 }
 
-/// What one that went well came to.
+/// Describes the result of a successful run.
 fn came_to(run: &BackupRunView) -> String {
     match (&run.verification, &run.pruned) {
-        (Some(found), _) => {
-            let backup = found.backup.as_deref().unwrap_or_default();
-            let rto = found.rto_ms.map(length);
-            let rto = rto.map(|it| format!(", first answer after {it}"));
+        (Some(verification), _) => {
+            let backup = verification.backup.as_deref().unwrap_or_default();
+            let rto = verification.rto_ms.map(length);
+            let rto = rto.map(|duration| format!(", first query after {duration}"));
             format!(
                 "{} {backup}, level {}, {}{},",
-                found.verdict,
-                found.level,
-                bytes(found.bytes),
+                verification.verdict,
+                verification.level,
+                bytes(verification.bytes),
                 rto.unwrap_or_default()
             )
         }
-        (None, Some(what)) => format!("{},", what.trim_end_matches('.')),
-        (None, None) => format!("{} of", run.id.as_deref().unwrap_or_default()),
+        (None, Some(summary)) => format!("{},", summary.trim_end_matches('.')),
+        (None, None) => format!("{} completed", run.id.as_deref().unwrap_or_default()),
     }
 }
 

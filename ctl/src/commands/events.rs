@@ -1,5 +1,7 @@
-//! `events`: the history as a stream. It goes on at any member after the last event seen, so a member that
-//! is lost costs neither an event nor a second copy of one.
+//! `events`: streams the cluster history.
+//!
+//! After a disconnect the stream resumes on any member after the last event seen, so events are
+//! neither lost nor duplicated.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -15,9 +17,9 @@ use crate::exit::{Kind, Stop};
 use crate::output::{Align, Report, part, table};
 use crate::view::EventView;
 
-/// Between two attempts, when no member could be followed.
+/// Delay before reconnecting.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a member may take to begin.
+/// Timeout for a member to open the stream and, without `--follow`, to send each event.
 const BEGIN_LIMIT: Duration = Duration::from_secs(3);
 
 const COLUMNS: [(&str, Align); 9] = [
@@ -32,10 +34,10 @@ const COLUMNS: [(&str, Align); 9] = [
     ("Who", Align::Left),
 ];
 
-/// Runs it.
+/// Prints the events.
 ///
 /// # Errors
-/// Nobody answered; with `--follow` only before the first answer.
+/// No member responds. With `--follow`, only the first connection can fail this way.
 pub async fn run(context: &Context, args: Events) -> Result<(), Stop> {
     let mut reader = Reader {
         context,
@@ -46,23 +48,22 @@ pub async fn run(context: &Context, args: Events) -> Result<(), Stop> {
     if !args.follow {
         return reader.once().await;
     }
-    // Somebody must answer once before it is worth to wait.
-    let mut found = Ok(reader.any().await?);
+    // Retry only after a first successful connection.
+    let mut connection = Ok(reader.any().await?);
     loop {
-        let stop = match found {
+        let error = match connection {
             Ok((address, stream)) => match reader.follow(&address, stream).await? {
-                ControlFlow::Continue(stop) => stop,
+                ControlFlow::Continue(error) => error,
                 ControlFlow::Break(()) => return Ok(()),
             },
-            Err(stop) => stop,
+            Err(error) => error,
         };
-        eprintln!("clusterctl: {}; goes on after what was seen", stop.text);
+        eprintln!("clusterctl: {}; reconnecting to resume after the last event", error.text);
         tokio::time::sleep(PAUSE).await;
-        found = reader.any().await;
+        connection = reader.any().await;
     }
 }
 
-/// The events as cells.
 fn cells(event: &EventView) -> Vec<String> {
     vec![
         event.index.to_string(),
@@ -70,7 +71,7 @@ fn cells(event: &EventView) -> Vec<String> {
         event.epoch.to_string(),
         event.what.clone(),
         event.member.clone().unwrap_or_default(),
-        event.timeline.map(|it| it.to_string()).unwrap_or_default(),
+        event.timeline.map(|timeline| timeline.to_string()).unwrap_or_default(),
         event.lsn.clone().unwrap_or_default(),
         event.reason.clone(),
         event.who.clone(),
@@ -82,19 +83,19 @@ struct Reader<'a> {
     args: Events,
     /// Index of the last event shown.
     seen: Option<u64>,
-    /// Still to be written.
+    /// Whether the header row has yet to be written.
     heading: bool,
 }
 
 impl Reader<'_> {
-    /// What there is, as one document.
+    /// Prints the existing events as one document.
     async fn once(&mut self) -> Result<(), Stop> {
         let (_, mut stream) = self.any().await?;
         let mut events = Vec::new();
         loop {
-            let told = tokio::time::timeout(BEGIN_LIMIT, stream.message()).await;
-            let told = told.map_err(|_| Stop::new(Kind::TimedOut, "the member fell silent"))?;
-            match told.map_err(|status| Stop::from_status(&status))? {
+            let next = tokio::time::timeout(BEGIN_LIMIT, stream.message()).await;
+            let next = next.map_err(|_| Stop::new(Kind::TimedOut, "the member stopped responding"))?;
+            match next.map_err(|status| Stop::from_status(&status))? {
                 Some(reply) => events.extend(self.take(reply)),
                 None => break,
             }
@@ -109,13 +110,14 @@ impl Reader<'_> {
         })
     }
 
-    /// Shows events until the stream ends, and why it did; or until nobody reads them.
+    /// Prints events until the stream ends (`Continue`, with the cause) or stdout is closed
+    /// (`Break`).
     async fn follow(
         &mut self,
         address: &str,
         mut stream: Streaming<v1::FollowEventsReply>,
     ) -> Result<ControlFlow<(), Stop>, Stop> {
-        let ended = |stop| Ok(ControlFlow::Continue(stop));
+        let ended = |error| Ok(ControlFlow::Continue(error));
         loop {
             match stream.message().await {
                 Ok(Some(reply)) => {
@@ -126,18 +128,18 @@ impl Reader<'_> {
                     }
                 }
                 Ok(None) => {
-                    let text = format!("{address} has ended the stream");
+                    let text = format!("{address} closed the stream");
                     return ended(Stop::new(Kind::Unreachable, text));
                 }
                 Err(status) => {
-                    let why = Stop::from_status(&status);
-                    return ended(Stop::new(why.kind, format!("{address}: {}", why.text)));
+                    let error = Stop::from_status(&status);
+                    return ended(Stop::new(error.kind, format!("{address}: {}", error.text)));
                 }
             }
         }
     }
 
-    /// The event, unless it was shown already; a gap is said.
+    /// Returns the event unless it has already been shown. Reports a gap on stderr.
     fn take(&mut self, reply: v1::FollowEventsReply) -> Option<EventView> {
         match reply.told? {
             Told::Event(event) if self.seen.is_some_and(|seen| event.index <= seen) => None,
@@ -148,7 +150,7 @@ impl Reader<'_> {
             Told::Forgotten(gap) => {
                 eprintln!(
                     "clusterctl: events between {} and {} may be missing: they are no longer \
-                     remembered",
+                     retained",
                     gap.after, gap.oldest
                 );
                 None
@@ -167,7 +169,7 @@ impl Reader<'_> {
         let data = serde_json::to_value(event).unwrap_or_default();
         match format {
             Format::Table => part(&human(event)),
-            // One object a line: what follows never ends, so it can be no document.
+            // One object per line, because an endless stream cannot be a single document.
             Format::Json => part(&format!("{data}\n")),
             Format::Yaml => {
                 let text = serde_yaml_ng::to_string(&data).map_err(Stop::unexpected)?;
@@ -180,17 +182,17 @@ impl Reader<'_> {
         }
     }
 
-    /// The first member that begins to tell.
+    /// Opens the stream on the first member that accepts it.
     async fn any(&self) -> Result<(String, Streaming<v1::FollowEventsReply>), Stop> {
-        let mut tried = Vec::new();
+        let mut failures = Vec::new();
         for address in &self.context.client.best_first().await? {
             match self.ask(address).await {
                 Ok(stream) => return Ok((address.clone(), stream)),
-                Err(stop) if stop.kind == Kind::Usage => return Err(stop),
-                Err(stop) => tried.push(stop.text),
+                Err(error) if error.kind == Kind::Usage => return Err(error),
+                Err(error) => failures.push(error.text),
             }
         }
-        let text = format!("no member can be followed ({})", tried.join("; "));
+        let text = format!("could not stream events from any member ({})", failures.join("; "));
         Err(Stop::new(Kind::Unreachable, text))
     }
 
@@ -202,24 +204,24 @@ impl Reader<'_> {
             stops_at_end: !self.args.follow,
         };
         let mut client = EventsClient::new(channel);
-        let begun = tokio::time::timeout(BEGIN_LIMIT, client.follow(request)).await;
-        let named = |text: &str| Stop::new(Kind::Unreachable, format!("{address}: {text}"));
-        match begun {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(named(&said(&status))),
-            Err(_) => Err(named("connected, but no answer")),
+        let opened = tokio::time::timeout(BEGIN_LIMIT, client.follow(request)).await;
+        let unreachable = |text: &str| Stop::new(Kind::Unreachable, format!("{address}: {text}"));
+        match opened {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(unreachable(&said(&status))),
+            Err(_) => Err(unreachable("connected, but no response")),
         }
     }
 }
 
 fn said(status: &Status) -> String {
     match status.code() {
-        Code::Unimplemented => "its clusterd is too old to tell events".to_owned(),
+        Code::Unimplemented => "this version of clusterd does not support events".to_owned(),
         _ => Stop::from_status(status).text,
     }
 }
 
-/// One line for people: what comes line by line cannot be a table.
+/// Formats an event as one line. Column widths of a table cannot be computed for a stream.
 fn human(event: &EventView) -> String {
     let by = match event.who.as_str() {
         "cluster" => String::new(),

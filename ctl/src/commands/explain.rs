@@ -1,5 +1,5 @@
-//! `explain`: the decision the cluster would take if the primary died now, or why one member is what it
-//! is; computed by the member that answers with the decision's own code.
+//! `explain`: shows what the cluster would do if the primary failed now, or why a member is in its
+//! current state. The responding member runs the real decision code.
 
 use cluster_proto::v1;
 
@@ -7,12 +7,12 @@ use super::Context;
 use crate::exit::Stop;
 use crate::output::{Paint, Report};
 
-/// Asks a member about the cluster without its primary, or about `member`, unless that is empty.
+/// Explains `member`, or the loss of the primary if `member` is empty.
 ///
 /// # Errors
-/// Nobody answered, or there is no such member.
+/// No member responds, or `member` does not exist.
 pub async fn report(context: &Context, member: &str) -> Result<Report, Stop> {
-    let answer = context
+    let response = context
         .client
         .read(|mut admin| async move {
             let member = member.to_owned();
@@ -23,16 +23,16 @@ pub async fn report(context: &Context, member: &str) -> Result<Report, Stop> {
         "" => "If the primary died now:".to_owned(),
         member => format!("{member}:"),
     };
-    Ok(render(&heading, &answer, context.paint))
+    Ok(render(&heading, &response, context.paint))
 }
 
-/// The lines.
+/// Renders an explanation under `heading`.
 pub fn render(heading: &str, explanation: &v1::Explanation, paint: Paint) -> Report {
     let mut human = format!("{}\n", paint.heading(heading));
     let mut rows = vec![vec!["code".to_owned(), "text".to_owned()]];
     let mut data = Vec::new();
     for line in &explanation.lines {
-        // The member's sentence may begin like our heading.
+        // The member's text may repeat the heading.
         let text = line
             .text
             .strip_prefix("If the primary died now: ")
@@ -42,7 +42,7 @@ pub fn render(heading: &str, explanation: &v1::Explanation, paint: Paint) -> Rep
         data.push(serde_json::json!({ "code": line.code, "text": line.text }));
     }
     if explanation.lines.is_empty() {
-        human.push_str("  nothing: there is no primary\n");
+        human.push_str("  no action: there is no primary\n");
     }
     Report {
         human,

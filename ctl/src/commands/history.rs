@@ -1,4 +1,4 @@
-//! `history`: what happened, oldest first.
+//! `history`: shows the cluster history, oldest first.
 
 use cluster_proto::v1;
 
@@ -7,19 +7,19 @@ use crate::exit::Stop;
 use crate::output::{Align, Paint, Report, table};
 use crate::view::HistoryView;
 
-/// Asks a member.
+/// Fetches and renders the history.
 ///
 /// # Errors
-/// Nobody answered.
+/// No member responds.
 pub async fn report(context: &Context, limit: u32) -> Result<Report, Stop> {
-    let answer = context
+    let response = context
         .client
         .read(|mut admin| async move { admin.get_history(v1::GetHistoryRequest { limit }).await })
         .await?;
-    Ok(render(&answer, context.paint))
+    Ok(render(&response, context.paint))
 }
 
-/// The table.
+/// Renders the history as a table.
 pub fn render(history: &v1::History, paint: Paint) -> Report {
     let entries: Vec<HistoryView> = history.entries.iter().map(HistoryView::from).collect();
     let columns = [

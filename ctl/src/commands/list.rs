@@ -1,4 +1,4 @@
-//! `list` and `topology`: members in the columns that Patroni's users know, and the epoch.
+//! `list` and `topology`: shows members with the columns of `patronictl list`, plus the epoch.
 
 use serde_json::{Map, Value};
 
@@ -7,7 +7,7 @@ use cluster_core::model::address::Address;
 use crate::output::{Align, Paint, Report, table};
 use crate::view::{MemberView, StatusView};
 
-/// A column: its title for people, its name elsewhere, how it stands.
+/// A column. `title` is its table heading and `name` its key in JSON, YAML and TSV.
 struct Column {
     title: &'static str,
     name: &'static str,
@@ -102,32 +102,32 @@ const COLUMNS: [Column; 14] = [
     },
 ];
 
-/// The columns after these are shown only when a member has something there, or when all are asked for.
+/// Number of columns that are always shown. The others need a non-empty cell or `--extended`.
 const ALWAYS: usize = 10;
 
-/// This one only then.
+/// The column that is shown only with `--extended`.
 const REASON: &str = "Pending restart reason";
 
-/// `list`.
+/// Renders `list`.
 pub fn list(status: &StatusView, paint: Paint) -> Report {
     listed(status, false, paint)
 }
 
-/// `list --extended`.
+/// Renders `list --extended`.
 pub fn extended(status: &StatusView, paint: Paint) -> Report {
     listed(status, true, paint)
 }
 
-fn listed(status: &StatusView, has_all: bool, paint: Paint) -> Report {
+fn listed(status: &StatusView, show_all: bool, paint: Paint) -> Report {
     let members: Vec<(String, &MemberView)> = status
         .members
         .iter()
         .map(|member| (member.name.clone(), member))
         .collect();
-    report(status, &members, has_all, paint)
+    report(status, &members, show_all, paint)
 }
 
-/// `topology`: the primary, below it who streams from it, then the witnesses.
+/// Renders `topology`: the primary, its standbys, then the witnesses.
 pub fn topology(status: &StatusView, paint: Paint) -> Report {
     let is_root = |member: &&MemberView| member.is_primary() || member.is_standby_leader();
     let has_root = status.members.iter().any(|member| is_root(&member));
@@ -149,7 +149,7 @@ pub fn topology(status: &StatusView, paint: Paint) -> Report {
 fn report(
     status: &StatusView,
     members: &[(String, &MemberView)],
-    has_all: bool,
+    show_all: bool,
     paint: Paint,
 ) -> Report {
     let cells = |column: &Column| -> Vec<Value> {
@@ -161,10 +161,10 @@ fn report(
     let shown: Vec<(&Column, Vec<Value>)> = COLUMNS
         .iter()
         .enumerate()
-        .map(|(place, column)| (place, column, cells(column)))
-        .filter(|(place, column, cells)| {
-            let has_something = || cells.iter().any(|cell| !plain(cell).is_empty());
-            has_all || *place < ALWAYS || column.name != REASON && has_something()
+        .map(|(index, column)| (index, column, cells(column)))
+        .filter(|(index, column, cells)| {
+            let has_value = || cells.iter().any(|cell| !plain(cell).is_empty());
+            show_all || *index < ALWAYS || column.name != REASON && has_value()
         })
         .map(|(_, column, cells)| (column, cells))
         .collect();
@@ -200,7 +200,7 @@ fn report(
     }
 }
 
-/// `Cluster: main (7012345678901234567)`.
+/// Returns a title such as `Cluster: main (7012345678901234567)`.
 fn title(status: &StatusView) -> String {
     if status.cluster.is_empty() {
         return "Cluster: not formed yet".to_owned();
@@ -222,37 +222,37 @@ fn footer(status: &StatusView, paint: Paint) -> String {
         );
         lines.push_str(&format!("{}\n", paint.warn(&text)));
     }
-    for it in &status.maintenance {
+    for maintenance in &status.maintenance {
         let text = format!(
             " Maintenance of {}: until {}, by {}",
-            it.member, it.until, it.by
+            maintenance.member, maintenance.until, maintenance.by
         );
         lines.push_str(&format!("{}\n", paint.warn(&text)));
     }
-    let switchover = status.schedules.iter().find(|it| it.member.is_none());
+    let switchover = status.schedules.iter().find(|schedule| schedule.member.is_none());
     if let Some(schedule) = switchover {
         lines.push_str(&format!(" Switchover scheduled at: {}\n", schedule.due));
-        for (word, name) in [("from", &schedule.from), ("to", &schedule.to)] {
+        for (label, name) in [("from", &schedule.from), ("to", &schedule.to)] {
             if let Some(name) = name {
-                lines.push_str(&format!("{word:>24}: {name}\n"));
+                lines.push_str(&format!("{label:>24}: {name}\n"));
             }
         }
     }
     for request in status.requests.iter().filter(|request| request.is_open) {
         let to = request.member.as_deref().unwrap_or("the best standby");
         lines.push_str(&format!(
-            " Under way: {} to {to}, {}\n",
+            " In progress: {} to {to}, {}\n",
             request.verb, request.step
         ));
     }
     lines
 }
 
-/// When, and as Patroni shows it what its version must be below.
+/// Returns the time of a scheduled restart and its version condition, in Patroni's format.
 fn scheduled_restart(member: &MemberView, status: &StatusView) -> String {
     let mut all = status.schedules.iter();
-    let of = all.find(|schedule| schedule.member.as_ref() == Some(&member.name));
-    match of {
+    let scheduled = all.find(|schedule| schedule.member.as_ref() == Some(&member.name));
+    match scheduled {
         Some(schedule) => match &schedule.older_than {
             Some(version) => format!("{} if version < {version}", schedule.due),
             None => schedule.due.clone(),
@@ -261,7 +261,8 @@ fn scheduled_restart(member: &MemberView, status: &StatusView) -> String {
     }
 }
 
-/// The host clients connect to; with the port when any differs from 5432 or a host occurs twice.
+/// Returns the host that clients connect to, with the port if any member does not use 5432 or two
+/// share a host.
 fn host(member: &MemberView, status: &StatusView) -> String {
     let split = |address: &str| -> (String, String) {
         match address.parse::<Address>() {
@@ -297,7 +298,8 @@ fn number(number: Option<impl Into<Value>>) -> Value {
     number.map_or(Value::from(""), Into::into)
 }
 
-/// A standby without a known position says so; primary and witness stay empty.
+/// Returns the LSN cell: `unknown` for a standby without an LSN, empty for the primary and
+/// witnesses.
 fn position(member: &MemberView, lsn: Option<&str>) -> Value {
     if member.is_primary() || member.is_witness() {
         return Value::from("");
@@ -305,7 +307,7 @@ fn position(member: &MemberView, lsn: Option<&str>) -> Value {
     Value::from(lsn.unwrap_or("unknown"))
 }
 
-/// Whole megabytes, rounded, as Patroni's users know them.
+/// Rounds to whole megabytes, as Patroni does.
 fn megabytes(member: &MemberView, bytes: Option<u64>) -> Value {
     if member.is_primary() || member.is_witness() {
         return Value::from("");

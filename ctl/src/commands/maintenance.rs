@@ -1,4 +1,5 @@
-//! `maintenance`: a member that may be taken away without anybody noticing.
+//! `maintenance`: takes a member out of service so that it can be stopped without affecting
+//! clients.
 
 use std::time::Duration;
 
@@ -13,13 +14,12 @@ use crate::exit::{Kind, Stop};
 use crate::output::Report;
 use crate::view::{MaintenanceView, StatusView};
 
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// `maintenance on`.
+/// Runs `maintenance on`.
 ///
 /// # Errors
-/// Refused, unreachable, or commits still need the member when the time is up.
+/// The request is refused, reaches no member, or commits still depend on the member at the timeout.
 pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), Stop> {
     let message = v1::BeginMaintenanceRequest {
         member: args.member.clone(),
@@ -37,65 +37,67 @@ pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), Stop> {
     let view = MaintenanceView::from(&reply.maintenance.unwrap_or_default());
     if args.change.dry_run {
         let human = format!(
-            "Would begin: maintenance of {} until {}\nNothing was changed.\n",
+            "Would start maintenance of {} until {}\nNothing was changed.\n",
             view.member, view.until
         );
         return context.write(&report(&view, human, true));
     }
     if args.waiting.no_wait || args.force {
         let human = format!(
-            "Begun: maintenance of {} until {}; commits may need it still (`clusterctl status`)\n",
+            "Started maintenance of {} until {}; commits may still depend on it (see \
+             `clusterctl status`)\n",
             view.member, view.until
         );
         return context.write(&report(&view, human, false));
     }
     wait_until_spared(context, args).await?;
     let human = format!(
-        "{} may be taken away until {}: no commit waits for it, nobody promotes it\n",
+        "{} is safe to stop until {}: no commit waits for it and it will not be promoted\n",
         view.member, view.until
     );
     context.write(&report(&view, human, false))
 }
 
-/// Until no rule names it.
+/// Waits until the member is in no sync quorum.
 async fn wait_until_spared(context: &Context, args: &MaintenanceOn) -> Result<(), Stop> {
     let deadline = Instant::now() + args.waiting.timeout;
     loop {
-        let why = match tokio::time::timeout_at(deadline, context.status()).await {
+        let reason = match tokio::time::timeout_at(deadline, context.status()).await {
             Ok(Ok(status)) => match needed(&status, &args.member) {
                 None => return Ok(()),
-                Some(why) => why,
+                Some(reason) => reason,
             },
-            Ok(Err(stop)) if stop.kind == Kind::Unreachable => stop.text,
-            Ok(Err(stop)) => return Err(stop),
-            Err(_) => "nobody answered".to_owned(),
+            Ok(Err(error)) if error.kind == Kind::Unreachable => error.text,
+            Ok(Err(error)) => return Err(error),
+            Err(_) => "no member responded".to_owned(),
         };
         if Instant::now() + PAUSE >= deadline {
             let text =
-                format!("it has begun, but is not safe yet: {why}; `clusterctl status` shows it");
+                format!("maintenance has started, but the member is not safe to stop yet: {reason}; see \
+                 `clusterctl status`");
             return Err(Stop::new(Kind::TimedOut, text));
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Why commits still need it.
+/// Returns why the member is not safe to stop yet, if there is a reason.
 fn needed(status: &StatusView, member: &str) -> Option<String> {
-    if !status.maintenance.iter().any(|it| it.member == member) {
-        return Some(format!("{} has not heard of it yet", status.answered_by));
+    if !status.maintenance.iter().any(|entry| entry.member == member) {
+        return Some(format!("{} has not applied the change yet", status.answered_by));
     }
-    let naming = |it: &&crate::view::RuleView| it.members.iter().any(|name| name == member);
-    let rule = status.rules.iter().find(naming)?;
+    let includes_member = |quorum: &&crate::view::RuleView| quorum.members.iter().any(|name| name == member);
+    let sync_quorum = status.rules.iter().find(includes_member)?;
     Some(format!(
-        "commits may be confirmed by {member} (rule {})",
-        rule.id
+        "{member} may still acknowledge commits (sync quorum {})",
+        sync_quorum.id
     ))
 }
 
-/// `maintenance off`.
+/// Runs `maintenance off`.
 ///
 /// # Errors
-/// Refused, unreachable, or unknown.
+/// The request is refused, reaches no member or times out.
 pub async fn off(context: &Context, args: &MaintenanceOff) -> Result<(), Stop> {
     let message = v1::EndMaintenanceRequest {
         member: args.member.clone(),
@@ -113,7 +115,7 @@ pub async fn off(context: &Context, args: &MaintenanceOff) -> Result<(), Stop> {
         true => "Would end",
         false => "Ended",
     };
-    let human = format!("{verb}: maintenance of {}\n", args.member);
+    let human = format!("{verb} maintenance of {}\n", args.member);
     context.write(&report(&view, human, args.change.dry_run))
 }
 

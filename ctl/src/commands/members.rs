@@ -1,4 +1,4 @@
-//! `members`: who votes, where they listen, what they run; one more, one less, and one in another's place.
+//! `members`: lists, adds, removes and replaces members.
 
 use cluster_proto::v1;
 
@@ -11,7 +11,7 @@ use crate::output::{Align, Paint, Report, table};
 use crate::time::length;
 use crate::view::StatusView;
 
-/// `members list`.
+/// Renders `members list`.
 pub fn list(status: &StatusView, paint: Paint) -> Report {
     let columns = [
         ("Member", Align::Left),
@@ -61,7 +61,8 @@ pub fn list(status: &StatusView, paint: Paint) -> Report {
     Report { human, data, rows }
 }
 
-/// `150014` is 15.14; a major alone is shown alone.
+/// Formats a `server_version_num`: `150014` becomes `15.14`. A bare major version has no minor
+/// part.
 pub fn server_version(number: u32) -> String {
     match number {
         0..10_000 => number.to_string(),
@@ -70,10 +71,10 @@ pub fn server_version(number: u32) -> String {
     }
 }
 
-/// `members add`. Nothing is lost by it, so nothing is asked.
+/// Runs `members add`. It is not destructive, so there is no prompt.
 ///
 /// # Errors
-/// Refused, unreachable, or unknown.
+/// The request is refused, reaches no member or times out.
 pub async fn add(context: &Context, args: &Add) -> Result<(), Stop> {
     let message = v1::AddMemberRequest {
         member: args.member.clone(),
@@ -82,27 +83,27 @@ pub async fn add(context: &Context, args: &Add) -> Result<(), Stop> {
         by: by(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
-    let answer = context
+    let response = context
         .client
         .change(None, message, |mut admin, request| async move {
             admin.add_member(request).await
         })
         .await?;
-    context.write(&Report::single("text", &answer.text))
+    context.write(&Report::single("text", &response.text))
 }
 
-/// `members remove`.
+/// Runs `members remove`.
 ///
 /// # Errors
-/// Not confirmed, refused, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn remove(context: &Context, args: &Remove) -> Result<(), Stop> {
     let member = &args.member;
     if !args.change.dry_run {
         confirm::possible(context.global.yes, "members remove")?;
         if !context.global.yes {
             confirm::ask(&format!(
-                "{member} loses its vote, its slots and its settings for ever. Its data directory stays as it is, \
-                 and follows nobody any more."
+                "{member} permanently loses its vote, its replication slots and its \
+                 settings. Its data directory is kept but stops replicating."
             ))?;
         }
     }
@@ -112,27 +113,28 @@ pub async fn remove(context: &Context, args: &Remove) -> Result<(), Stop> {
         by: by(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
-    let answer = context
+    let response = context
         .client
         .change(None, message, |mut admin, request| async move {
             admin.remove_member(request).await
         })
         .await?;
-    context.write(&Report::single("text", &answer.text))
+    context.write(&Report::single("text", &response.text))
 }
 
-/// `members replace`.
+/// Runs `members replace`.
 ///
 /// # Errors
-/// Not confirmed, refused, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn replace(context: &Context, args: &Replace) -> Result<(), Stop> {
     let member = &args.member;
     if !args.change.dry_run {
         confirm::possible(context.global.yes, "members replace")?;
         if !context.global.yes {
             confirm::ask(&format!(
-                "{member} loses its Raft id for ever and comes back under a new one; the old store of \
-                 {member} can then never vote again. Only do this when its disk is gone."
+                "{member} permanently loses its Raft ID and rejoins under a new one; the old \
+                 Raft store of {member} can never vote again. Do this only if its disk is \
+                 lost."
             ))?;
         }
     }
@@ -142,11 +144,11 @@ pub async fn replace(context: &Context, args: &Replace) -> Result<(), Stop> {
         by: by(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
-    let answer = context
+    let response = context
         .client
         .change(None, message, |mut admin, request| async move {
             admin.replace_member(request).await
         })
         .await?;
-    context.write(&Report::single("text", &answer.text))
+    context.write(&Report::single("text", &response.text))
 }

@@ -1,4 +1,4 @@
-//! One file a command; here is which, and how one is repeated.
+//! Dispatches commands and implements `--watch`.
 
 pub mod backup;
 pub mod bundle;
@@ -40,13 +40,13 @@ use crate::places::Places;
 use crate::time::{moment, now_unix_ms};
 use crate::view::StatusView;
 
-/// What every command has.
+/// State shared by all commands.
 pub struct Context {
-    /// The cluster.
+    /// The cluster client.
     pub client: Client,
-    /// Flags.
+    /// The global options.
     pub global: Global,
-    /// Colours of stdout.
+    /// Color settings for stdout.
     pub paint: Paint,
 }
 
@@ -69,7 +69,7 @@ impl Context {
         report.write(self.global.output)
     }
 
-    /// Shows a report once, or again and again.
+    /// Shows a report once, or repeatedly with `--watch`.
     async fn show<F>(&self, watch: Watch, report: F) -> Result<(), Stop>
     where
         F: AsyncFn(&Self) -> Result<Report, Stop>,
@@ -79,14 +79,14 @@ impl Context {
         };
         let is_screen = self.global.output == Format::Table && std::io::stdout().is_terminal();
         loop {
-            let found = report(self).await;
+            let result = report(self).await;
             if is_screen {
                 let _ = console::Term::stdout().clear_screen();
             }
-            match found {
+            match result {
                 Ok(report) => self.write(&report)?,
-                // A watch is most needed while nobody answers.
-                Err(stop) => eprintln!("clusterctl: {stop}"),
+                // Keep going: watching matters most during an outage.
+                Err(error) => eprintln!("clusterctl: {error}"),
             }
             tokio::time::sleep(Duration::from_secs(seconds.into())).await;
         }
@@ -96,7 +96,7 @@ impl Context {
 /// Runs the command.
 ///
 /// # Errors
-/// It was not done; why, and the exit code.
+/// The command fails. The error determines the exit code.
 pub async fn run(arguments: Arguments) -> Result<(), Stop> {
     if let Command::Demo = arguments.command {
         return other::demo().write(arguments.global.output);
@@ -117,11 +117,11 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
     match arguments.command {
         Command::List(args) => {
             context
-                .show(args.watch, async |it| {
-                    let status = it.status().await?;
+                .show(args.watch, async |context| {
+                    let status = context.status().await?;
                     let mut report = match args.extended {
-                        true => list::extended(&status, it.paint),
-                        false => list::list(&status, it.paint),
+                        true => list::extended(&status, context.paint),
+                        false => list::list(&status, context.paint),
                     };
                     if args.timestamp {
                         report.human = format!("{}\n{}", moment(now_unix_ms()), report.human);
@@ -132,8 +132,8 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
         }
         Command::Topology(watch) => {
             context
-                .show(watch, async |it| {
-                    Ok(list::topology(&it.status().await?, it.paint))
+                .show(watch, async |context| {
+                    Ok(list::topology(&context.status().await?, context.paint))
                 })
                 .await
         }
@@ -143,14 +143,14 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
         Command::Explain(args) => {
             let member = args.member.unwrap_or_default();
             context
-                .show(args.watch, async |it| explain::report(it, &member).await)
+                .show(args.watch, async |context| explain::report(context, &member).await)
                 .await
         }
         Command::Events(args) => events::run(&context, args).await,
         Command::History(history) => {
             context
-                .show(history.watch, async |it| {
-                    history::report(it, history.limit).await
+                .show(history.watch, async |context| {
+                    history::report(context, history.limit).await
                 })
                 .await
         }
@@ -184,16 +184,16 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
         Command::Dr(args) => match args.command {
             DrCommand::Status(watch) => {
                 context
-                    .show(watch, async |it| {
-                        Ok(dr::report(&it.status().await?, now_unix_ms(), it.paint))
+                    .show(watch, async |context| {
+                        Ok(dr::report(&context.status().await?, now_unix_ms(), context.paint))
                     })
                     .await
             }
         },
         Command::Overview(watch) => {
             context
-                .show(watch, async |it| {
-                    Ok(overview::report(&it.status().await?, it.paint))
+                .show(watch, async |context| {
+                    Ok(overview::report(&context.status().await?, context.paint))
                 })
                 .await
         }

@@ -1,4 +1,4 @@
-//! Small ones: dsn, version, demo.
+//! The `dsn`, `version` and `demo` commands.
 
 use cluster_proto::v1;
 
@@ -8,21 +8,21 @@ use crate::args::{Dsn, DsnRole};
 use crate::exit::Stop;
 use crate::output::{Align, Report, table};
 
-/// `dsn`.
+/// Runs `dsn`.
 ///
 /// # Errors
-/// Nobody answered, or there is no such member now.
+/// No member responds, or no member currently has the role.
 pub async fn dsn(context: &Context, args: Dsn) -> Result<(), Stop> {
-    let answer = leading_to(context, args.role).await?;
-    let mut report = Report::single("dsn", &answer.dsn);
-    report.data = serde_json::json!({ "dsn": answer.dsn, "epoch": answer.epoch });
+    let response = leading_to(context, args.role).await?;
+    let mut report = Report::single("dsn", &response.dsn);
+    report.data = serde_json::json!({ "dsn": response.dsn, "epoch": response.epoch });
     context.write(&report)
 }
 
-/// The connection string that leads to whoever has this role.
+/// Returns the connection string for the members that have `role`.
 ///
 /// # Errors
-/// Nobody answered, or there is no such member now.
+/// No member responds, or no member currently has the role.
 pub async fn leading_to(context: &Context, role: DsnRole) -> Result<v1::Dsn, Stop> {
     let role = match role {
         DsnRole::Any => "any",
@@ -41,13 +41,13 @@ pub async fn leading_to(context: &Context, role: DsnRole) -> Result<v1::Dsn, Sto
         .await
 }
 
-/// `version`: of this tool always, of the members as far as somebody answers.
+/// Prints the version of clusterctl and, if the cluster is reachable, of each member.
 ///
 /// # Errors
-/// stdout cannot be written.
+/// Writing to stdout fails.
 pub async fn version(context: &Context) -> Result<(), Stop> {
-    let own = env!("CARGO_PKG_VERSION");
-    let mut cells = vec![vec!["clusterctl".to_owned(), own.to_owned(), String::new()]];
+    let own_version = env!("CARGO_PKG_VERSION");
+    let mut cells = vec![vec!["clusterctl".to_owned(), own_version.to_owned(), String::new()]];
     match context.status().await {
         Ok(status) => cells.extend(status.members.iter().map(|member| {
             let server = member
@@ -56,7 +56,7 @@ pub async fn version(context: &Context) -> Result<(), Stop> {
                 .unwrap_or_default();
             vec![member.name.clone(), member.version.clone(), server]
         })),
-        Err(stop) => eprintln!("clusterctl: {stop}"),
+        Err(error) => eprintln!("clusterctl: {error}"),
     }
     let columns = [
         ("Who", Align::Left),
@@ -76,12 +76,13 @@ pub async fn version(context: &Context) -> Result<(), Stop> {
     })
 }
 
-/// `demo`.
+/// Returns the instructions printed by `demo`.
 pub fn demo() -> Report {
     Report::single(
         "text",
-        "In a checkout of the source, `cargo xtask demo` starts three members with real PostgreSQL on this\n\
-         machine, shows who is primary and the connection string for psql, and says what to kill.\n\
-         `cargo xtask demo --kill-primary` plays a failover by itself and prints how long writes were down.",
+        "In a source checkout, `cargo xtask demo` starts three members with real PostgreSQL \
+         on this\nmachine, prints the primary and a connection string for psql, and suggests \
+         what to kill.\n`cargo xtask demo --kill-primary` runs a failover and prints how \
+         long writes were unavailable.",
     )
 }

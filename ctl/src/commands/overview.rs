@@ -1,4 +1,4 @@
-//! `overview`: is every member consistent with the cluster, and if not, why? One line each.
+//! `overview`: shows whether each member is consistent with the cluster, and if not, why.
 
 use serde_json::json;
 
@@ -16,34 +16,34 @@ const COLUMNS: [(&str, Align); 8] = [
     ("Why", Align::Left),
 ];
 
-/// A report older than this is no proof. Source: the lease of the slowest preset.
+/// Older reports are not trusted. Based on the lease of the slowest preset.
 const OLD_MS: u64 = 10_000;
 
-/// The report.
+/// Renders the overview.
 pub fn report(status: &StatusView, paint: Paint) -> Report {
-    let judged: Vec<(&MemberView, Option<String>)> = status
+    let results: Vec<(&MemberView, Option<String>)> = status
         .members
         .iter()
         .map(|member| (member, doubt(status, member)))
         .collect();
-    let cells: Vec<Vec<String>> = judged.iter().map(|(it, why)| cells(it, why)).collect();
+    let cells: Vec<Vec<String>> = results.iter().map(|(number, problem)| cells(number, problem)).collect();
     let mut rows = vec![COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
-    let good = judged.iter().filter(|(_, why)| why.is_none()).count();
+    let consistent = results.iter().filter(|(_, problem)| problem.is_none()).count();
     let title = match status.cluster.as_str() {
         "" => "Cluster: not formed yet".to_owned(),
         name => format!("Cluster: {name} ({})", status.cluster_id),
     };
-    let summary = format!("{good} of {} members are consistent", judged.len());
-    let is_all = good == judged.len() && good > 0;
+    let summary = format!("{consistent} of {} members are consistent", results.len());
+    let all_consistent = consistent == results.len() && consistent > 0;
     let mut human = table(&title, &COLUMNS, &cells, paint);
-    human.push_str(&match is_all {
+    human.push_str(&match all_consistent {
         true => paint.good(&summary),
         false => paint.bad(&summary),
     });
     human.push_str(&place(status));
     human.push('\n');
-    let members = judged.iter().map(|(member, why)| {
+    let members = results.iter().map(|(member, problem)| {
         json!({
             "name": member.name,
             "role": member.role,
@@ -51,8 +51,8 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
             "timeline": member.timeline,
             "lsn": lsn(member),
             "lag_bytes": member.replay_lag_bytes,
-            "is_consistent": why.is_none(),
-            "why": why,
+            "is_consistent": problem.is_none(),
+            "why": problem,
         })
     });
     let members: Vec<serde_json::Value> = members.collect();
@@ -63,7 +63,7 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
             "cluster_id": status.cluster_id,
             "epoch": status.epoch,
             "primary": status.primary,
-            "is_consistent": is_all,
+            "is_consistent": all_consistent,
             "members": members,
         }),
         rows,
@@ -73,7 +73,7 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
 fn place(status: &StatusView) -> String {
     match (&status.standby_cluster, &status.reign) {
         (Some(remote), _) => format!(" with the cluster of {remote}"),
-        (None, Some(reign)) => format!(": epoch {}, timeline {}", status.epoch, reign.timeline),
+        (None, Some(epoch)) => format!(": epoch {}, timeline {}", status.epoch, epoch.timeline),
         (None, None) => ": there has been no primary yet".to_owned(),
     }
 }
@@ -83,12 +83,12 @@ fn lsn(member: &MemberView) -> Option<&str> {
     replayed.or(member.receive_lsn.as_deref())
 }
 
-fn cells(member: &MemberView, why: &Option<String>) -> Vec<String> {
+fn cells(member: &MemberView, problem: &Option<String>) -> Vec<String> {
     let lag = match member.is_witness() || member.is_primary() {
         true => None,
         false => member.replay_lag_bytes.map(|bytes| bytes / (1024 * 1024)),
     };
-    let text = |value: Option<u64>| value.map(|it| it.to_string()).unwrap_or_default();
+    let text = |value: Option<u64>| value.map(|number| number.to_string()).unwrap_or_default();
     vec![
         member.name.clone(),
         member.role.clone(),
@@ -96,59 +96,61 @@ fn cells(member: &MemberView, why: &Option<String>) -> Vec<String> {
         text(member.timeline.map(u64::from)),
         lsn(member).unwrap_or_default().to_owned(),
         text(lag),
-        if why.is_none() { "yes" } else { "no" }.to_owned(),
-        why.clone().unwrap_or_default(),
+        if problem.is_none() { "yes" } else { "no" }.to_owned(),
+        problem.clone().unwrap_or_default(),
     ]
 }
 
-/// Why a member is not proven consistent; none: it is. A primary is when it reigns and is open; a standby
-/// when it streams on the primary's timeline in its epoch; a witness when it is heard.
+/// Returns why a member cannot be verified as consistent, or `None` if it is consistent.
+///
+/// The primary must hold the current epoch and accept clients. A standby must stream on the
+/// primary's timeline and in its epoch. A witness must be reachable.
 fn doubt(status: &StatusView, member: &MemberView) -> Option<String> {
     let Some(age) = member.report_age_ms else {
-        return Some("it has not been heard yet".to_owned());
+        return Some("has not reported yet".to_owned());
     };
     if age > OLD_MS || member.state == "unknown" {
-        return Some(format!("it was last heard {} s ago", age / 1000));
+        return Some(format!("last seen {} s ago", age / 1000));
     }
     if !member.is_voter {
-        return Some("it does not vote yet".to_owned());
+        return Some("not a voter yet".to_owned());
     }
     if member.is_witness() {
         return None;
     }
     if status.standby_cluster.is_some() {
         let is_streaming = member.state == "streaming";
-        return (!is_streaming).then(|| format!("its PostgreSQL is {}", member.state));
+        return (!is_streaming).then(|| format!("PostgreSQL is {}", member.state));
     }
-    let Some(reign) = &status.reign else {
+    let Some(epoch) = &status.reign else {
         return Some("there has been no primary yet".to_owned());
     };
-    if reign.phase != "granted" {
-        return Some(format!("epoch {} has ended: no primary", reign.epoch));
+    if epoch.phase != "granted" {
+        return Some(format!("epoch {} has ended: no primary", epoch.epoch));
     }
-    if member.timeline != Some(reign.timeline) {
-        let found = member.timeline.map(|it| it.to_string());
+    if member.timeline != Some(epoch.timeline) {
+        let timeline = member.timeline.map(|number| number.to_string());
         return Some(format!(
-            "it is on timeline {}, the cluster on {}",
-            found.unwrap_or_else(|| "unknown".to_owned()),
-            reign.timeline
+            "on timeline {}, but the cluster is on {}",
+            timeline.unwrap_or_else(|| "unknown".to_owned()),
+            epoch.timeline
         ));
     }
     if member.epoch != Some(status.epoch) {
-        return Some(format!("it does not follow epoch {} yet", status.epoch));
+        return Some(format!("not following epoch {} yet", status.epoch));
     }
-    let wanted = match member.is_primary() {
+    let expected_state = match member.is_primary() {
         true => "running",
         false => "streaming",
     };
-    if member.state != wanted {
+    if member.state != expected_state {
         return Some(match &member.busy {
-            Some(busy) => format!("it is busy: {}", busy.with),
-            None => format!("its PostgreSQL is {}", member.state),
+            Some(busy) => format!("operation in progress: {}", busy.with),
+            None => format!("PostgreSQL is {}", member.state),
         });
     }
-    if member.is_primary() && !reign.is_activated {
-        return Some("it is not open to clients yet".to_owned());
+    if member.is_primary() && !epoch.is_activated {
+        return Some("not accepting connections yet".to_owned());
     }
     None
 }

@@ -1,4 +1,4 @@
-//! Planned work: what is to be done at a time, and taking it back.
+//! Schedules and cancels switchovers and restarts, and selects the members to restart.
 
 use cluster_proto::v1;
 use cluster_proto::v1::planned_client::PlannedClient;
@@ -12,15 +12,15 @@ use crate::exit::{Kind, Stop};
 use crate::output::Report;
 use crate::view::{MemberView, ScheduleView, StatusView};
 
-/// `now` is no time of its own.
+/// Returns the time given with `--scheduled`, or `None` if it is absent or `now`.
 pub fn at(scheduled: Option<&String>) -> Option<&str> {
     scheduled.map(String::as_str).filter(|at| *at != "now")
 }
 
-/// `switchover --scheduled`.
+/// Runs `switchover --scheduled`.
 ///
 /// # Errors
-/// Refused, unreachable, or unknown.
+/// The request is refused, reaches no member or times out.
 pub async fn switchover(context: &Context, args: &Switchover, at: &str) -> Result<(), Stop> {
     let work = Work::Switchover(v1::ScheduledSwitchover {
         from: args.from.clone().unwrap_or_default(),
@@ -30,10 +30,10 @@ pub async fn switchover(context: &Context, args: &Switchover, at: &str) -> Resul
     schedule(context, work, at, reason, args.change.dry_run).await
 }
 
-/// `restart --scheduled`, of each of the members.
+/// Runs `restart --scheduled` for each member.
 ///
 /// # Errors
-/// Refused, unreachable, or unknown; those before it are scheduled.
+/// A request is refused, reaches no member or times out. Earlier members stay scheduled.
 pub async fn restart(context: &Context, args: &Restart, at: &str) -> Result<(), Stop> {
     for member in &args.members {
         let limit = args.limit.unwrap_or_default();
@@ -75,7 +75,7 @@ async fn schedule(
     context.write(&scheduled_report(&scheduled, &reply.notes, dry_run))
 }
 
-/// What was, or would be, scheduled.
+/// Renders what was, or would be, scheduled.
 pub fn scheduled_report(scheduled: &v1::Schedule, notes: &[String], dry_run: bool) -> Report {
     let view = ScheduleView::from(scheduled);
     let verb = if dry_run {
@@ -90,7 +90,8 @@ pub fn scheduled_report(scheduled: &v1::Schedule, notes: &[String], dry_run: boo
     human.push_str(if dry_run {
         "Nothing was changed.\n"
     } else {
-        "It is judged again when it is due; `clusterctl status` shows it, `clusterctl flush` takes it back.\n"
+        "It is checked again when it is due. Show it with `clusterctl status`; cancel it \
+         with `clusterctl flush`.\n"
     });
     let mut data = serde_json::to_value(&view).unwrap_or_default();
     data["dry_run"] = dry_run.into();
@@ -100,10 +101,10 @@ pub fn scheduled_report(scheduled: &v1::Schedule, notes: &[String], dry_run: boo
     Report { human, data, rows }
 }
 
-/// `flush`.
+/// Runs `flush`.
 ///
 /// # Errors
-/// Nothing is scheduled, refused, unreachable, or unknown.
+/// Nothing is scheduled, or the request is refused, reaches no member or times out.
 pub async fn flush(context: &Context, args: &Flush) -> Result<(), Stop> {
     for what in named(&args.words)? {
         let message = v1::UnscheduleRequest {
@@ -117,18 +118,18 @@ pub async fn flush(context: &Context, args: &Flush) -> Result<(), Stop> {
                 PlannedClient::new(channel).unschedule(request).await
             })
             .await?;
-        let taken = reply.schedule.unwrap_or_default();
-        context.write(&flushed_report(&taken, args.change.dry_run))?;
+        let cancelled = reply.schedule.unwrap_or_default();
+        context.write(&flushed_report(&cancelled, args.change.dry_run))?;
     }
     Ok(())
 }
 
-fn flushed_report(taken: &v1::Schedule, dry_run: bool) -> Report {
-    let view = ScheduleView::from(taken);
+fn flushed_report(cancelled: &v1::Schedule, dry_run: bool) -> Report {
+    let view = ScheduleView::from(cancelled);
     let verb = if dry_run {
-        "Would take back"
+        "Would cancel"
     } else {
-        "Taken back"
+        "Cancelled"
     };
     let mut data = serde_json::to_value(&view).unwrap_or_default();
     data["dry_run"] = dry_run.into();
@@ -140,41 +141,40 @@ fn flushed_report(taken: &v1::Schedule, dry_run: bool) -> Report {
     }
 }
 
-/// `switchover`, or `restart` with members before or after it.
+/// Parses `switchover`, or `restart` with member names before or after it.
 fn named(words: &[String]) -> Result<Vec<What>, Stop> {
-    let bad = |why: &str| Err(Stop::new(Kind::Usage, format!("flush: {why}")));
-    let is_what = |word: &String| word == "switchover" || word == "restart";
-    let (what, members): (Vec<&String>, Vec<&String>) = words.iter().partition(|it| is_what(it));
+    let usage_error = |reason: &str| Err(Stop::new(Kind::Usage, format!("flush: {reason}")));
+    let is_operation = |word: &String| word == "switchover" || word == "restart";
+    let (what, members): (Vec<&String>, Vec<&String>) = words.iter().partition(|word| is_operation(word));
     match (what.as_slice(), members.as_slice()) {
         ([what], []) if *what == "switchover" => Ok(vec![What::Switchover(true)]),
         ([what], [_, ..]) if *what == "switchover" => {
-            bad("a switchover is the whole cluster's: name no member")
+            usage_error("`switchover` takes no member names")
         }
-        ([_], []) => bad("the restart of which member?"),
+        ([_], []) => usage_error("`restart` requires at least one member name"),
         ([_], members) => Ok(members
             .iter()
             .map(|member| What::RestartOf((*member).clone()))
             .collect()),
-        ([] | [_, ..], _) => bad("say `switchover`, or `restart MEMBER…`"),
+        ([] | [_, ..], _) => usage_error("expected `switchover` or `restart MEMBER…`"),
     }
 }
 
-/// Of the members that are named, those whose PostgreSQL is as wanted now; why the others are left out goes
-/// to stderr.
+/// Returns the members that meet the restart conditions now, and reports the others on stderr.
 ///
 /// # Errors
-/// A condition cannot be read, or nobody answered.
+/// A condition is invalid, a member does not exist, or no member responds.
 pub async fn fitting(context: &Context, args: &Restart) -> Result<Vec<String>, Stop> {
     let conditions = &args.conditions;
-    let has_none =
+    let is_unconditional =
         conditions.role.is_none() && conditions.pg_version.is_none() && !conditions.if_pending;
-    if has_none && !args.any {
+    if is_unconditional && !args.any {
         return Ok(args.members.clone());
     }
     let older_than = match &conditions.pg_version {
         Some(text) => Some(
             cluster_core::model::schedule::version_number(text)
-                .map_err(|why| Stop::new(Kind::Usage, format!("--pg-version: {why}")))?,
+                .map_err(|reason| Stop::new(Kind::Usage, format!("--pg-version: {reason}")))?,
         ),
         None => None,
     };
@@ -184,12 +184,12 @@ pub async fn fitting(context: &Context, args: &Restart) -> Result<Vec<String>, S
         let Some(member) = status.member(name) else {
             return Err(Stop::new(
                 Kind::Refused,
-                format!("there is no member `{name}` (see `clusterctl list`)"),
+                format!("member `{name}` does not exist (see `clusterctl list`)"),
             ));
         };
         match unfit(member, args, older_than) {
             None => fitting.push(name.clone()),
-            Some(why) => eprintln!("left out: {name} {why}"),
+            Some(reason) => eprintln!("skipped: {name} {reason}"),
         }
     }
     if args.any {
@@ -198,7 +198,7 @@ pub async fn fitting(context: &Context, args: &Restart) -> Result<Vec<String>, S
     Ok(fitting)
 }
 
-/// Those that were named; every one with a PostgreSQL when none was.
+/// Returns `members`, or all members except witnesses if it is empty.
 pub fn or_everybody(members: &[String], status: &StatusView) -> Vec<String> {
     if !members.is_empty() {
         return members.to_vec();
@@ -210,23 +210,23 @@ pub fn or_everybody(members: &[String], status: &StatusView) -> Vec<String> {
 fn unfit(member: &MemberView, args: &Restart, older_than: Option<u32>) -> Option<String> {
     let conditions = &args.conditions;
     if let Some(role) = &conditions.role {
-        let is = if member.is_primary() {
+        let actual = if member.is_primary() {
             "primary"
         } else {
             "replica"
         };
-        if is != role {
-            return Some(format!("is {is}, not {role}"));
+        if actual != role {
+            return Some(format!("is {actual}, not {role}"));
         }
     }
     if let Some(wanted) = older_than
-        && member.server_version.is_none_or(|is| is >= wanted)
+        && member.server_version.is_none_or(|actual| actual >= wanted)
     {
         let version = conditions.pg_version.as_deref().unwrap_or_default();
-        return Some(format!("does not run a version below {version}"));
+        return Some(format!("does not run a version older than {version}"));
     }
     if conditions.if_pending && !member.pending_restart {
-        return Some("waits for no restart".to_owned());
+        return Some("has no pending restart".to_owned());
     }
     None
 }
@@ -236,8 +236,8 @@ mod tests {
     use super::*;
 
     fn flushes(words: &[&str]) -> Result<Vec<What>, String> {
-        let words: Vec<String> = words.iter().map(|it| (*it).to_owned()).collect();
-        named(&words).map_err(|stop| stop.text)
+        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+        named(&words).map_err(|error| error.text)
     }
 
     #[test]

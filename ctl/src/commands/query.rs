@@ -1,4 +1,5 @@
-//! `query`: psql, led to the right member. It speaks to PostgreSQL itself, and ends with its own exit code.
+//! `query`: executes psql against the selected member. psql connects directly and sets the exit
+//! code.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -9,12 +10,12 @@ use super::{Context, other};
 use crate::args::{Format, Query};
 use crate::exit::{Kind, Stop};
 
-/// Returns only when psql could not be begun.
+/// Replaces this process with psql. Returns only on failure.
 ///
 /// # Errors
-/// Nobody answered, there is no such member, or psql is not installed.
+/// No member responds, the member does not exist, or psql is not installed.
 pub async fn run(context: &Context, args: &Query) -> Result<(), Stop> {
-    let place = match &args.member {
+    let conninfo = match &args.member {
         Some(name) => place_of(context, name).await?,
         None => other::leading_to(context, args.role).await?.dsn,
     };
@@ -23,8 +24,9 @@ pub async fn run(context: &Context, args: &Query) -> Result<(), Stop> {
         Format::Table => {}
         Format::Tsv => drop(psql.args(["--no-align", "--field-separator=\t"])),
         Format::Json | Format::Yaml => {
-            let why = "query writes tables and tsv (psql writes no such documents)";
-            return Err(Stop::new(Kind::Usage, why));
+            let message = "query supports only the table and tsv formats, because psql cannot write JSON \
+             or YAML";
+            return Err(Stop::new(Kind::Usage, message));
         }
     }
     if let Some(sql) = &args.command {
@@ -33,21 +35,21 @@ pub async fn run(context: &Context, args: &Query) -> Result<(), Stop> {
     if let Some(file) = &args.file {
         psql.arg("--file").arg(file);
     }
-    // What is said last counts, in psql as in libpq.
-    psql.arg("--dbname").arg(connection(&place, args));
+    // The last value of a parameter wins, in psql as in libpq.
+    psql.arg("--dbname").arg(connection(&conninfo, args));
     let error = psql.exec();
     Err(Stop::new(
         Kind::Usage,
-        format!("could not run psql ({error}): install PostgreSQL's client"),
+        format!("could not run psql ({error}); install the PostgreSQL client"),
     ))
 }
 
-fn connection(place: &str, args: &Query) -> String {
+fn connection(conninfo: &str, args: &Query) -> String {
     let quoted = |text: &str| text.replace('\\', "\\\\").replace('\'', "\\'");
     let user = args.username.as_deref();
     let user = user.map(|user| format!(" user='{}'", quoted(user)));
     format!(
-        "{place} dbname='{}'{}",
+        "{conninfo} dbname='{}'{}",
         quoted(&args.dbname),
         user.unwrap_or_default()
     )
@@ -61,7 +63,7 @@ async fn place_of(context: &Context, name: &str) -> Result<String, Stop> {
         Some(address) => Ok(format!("host={} port={}", address.host(), address.port())),
         None => Err(Stop::new(
             Kind::Refused,
-            format!("there is no member `{name}` with a PostgreSQL (see `clusterctl list`)"),
+            format!("member `{name}` does not exist or does not run PostgreSQL (see `clusterctl list`)"),
         )),
     }
 }

@@ -1,4 +1,5 @@
-//! Verbs that change the cluster: switchover, failover, restart, reload, reinit, pause, resume, cancel.
+//! The `switchover`, `failover`, `restart`, `reload`, `reinit`, `pause`, `resume` and `cancel`
+//! commands.
 
 use cluster_proto::v1::{self, request_kind::Kind as RequestKind};
 
@@ -12,12 +13,11 @@ use crate::output::Report;
 use crate::time::{bytes, length};
 use crate::view::StatusView;
 
-/// Costs of every start of a primary; documented, and told before it.
-const START_COSTS: &str = "PostgreSQL starts anew there: open sessions end, UNLOGGED tables are emptied, a new \
-     timeline begins.";
+/// Side effects of every restart of the primary, shown before the prompt.
+const START_COSTS: &str = "Restarting the primary ends open sessions, empties UNLOGGED tables and starts a new timeline.";
 
 impl Context {
-    /// Asks for a yes with what the cluster looks like now, unless it is not needed.
+    /// Shows the member list and prompts for confirmation, unless `--yes` or `--dry-run` is given.
     async fn confirm(
         &self,
         verb: &str,
@@ -39,39 +39,39 @@ impl Context {
     async fn ask(
         &self,
         kind: RequestKind,
-        what: String,
+        description: String,
         expected_primary: Option<&String>,
         change: &Change,
         waiting: Waiting,
     ) -> Result<(), Stop> {
-        let asking = Asking {
+        let operation = Asking {
             kind,
-            what,
+            what: description,
             expected_primary: expected_primary.cloned().unwrap_or_default(),
         };
-        let report = ask::ask(&self.client, asking, change, waiting).await?;
+        let report = ask::ask(&self.client, operation, change, waiting).await?;
         self.write(&report)
     }
 }
 
-/// `switchover`.
+/// Runs `switchover`.
 ///
 /// # Errors
-/// Not confirmed, refused, failed, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), Stop> {
     let to = args.to.as_deref().unwrap_or("the best standby");
     let at = planned::at(args.scheduled.as_ref());
     context
         .confirm("switchover", &args.change, |status| {
-            let primary = status.primary.as_deref().unwrap_or("nobody");
+            let primary = status.primary.as_deref().unwrap_or("(no primary)");
             let (from, when) = match (at, &args.from) {
                 (None, _) => (primary, String::new()),
-                (Some(at), None) => ("whoever is primary then", format!(" at {at}")),
+                (Some(at), None) => ("the primary at that time", format!(" at {at}")),
                 (Some(at), Some(from)) => (from.as_str(), format!(" at {at}")),
             };
             format!(
-                "Hand over{when} from {from} to {to}: sessions on the old primary end, writes pause for a \
-                 moment."
+                "Switch over{when} from {from} to {to}. Sessions on the old primary are \
+                 terminated and writes pause briefly."
             )
         })
         .await?;
@@ -81,23 +81,23 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), Stop
     let kind = RequestKind::Switchover(v1::Switchover {
         to: args.to.clone().unwrap_or_default(),
     });
-    let what = format!("switchover to {to}");
+    let description = format!("switchover to {to}");
     context
-        .ask(kind, what, args.from.as_ref(), &args.change, args.waiting)
+        .ask(kind, description, args.from.as_ref(), &args.change, args.waiting)
         .await
 }
 
-/// `failover`.
+/// Runs `failover`.
 ///
 /// # Errors
-/// Not confirmed, refused, failed, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn failover(context: &Context, args: &Failover) -> Result<(), Stop> {
     let to = &args.to;
     context
         .confirm("failover", &args.change, |status| {
             format!(
-                "Promote {to} although the cluster would not by itself. {} `clusterctl switchover` is the \
-                 way that loses nothing.",
+                "Force a failover to {to}, overriding the cluster's safety checks. {} To \
+                 avoid data loss, use `clusterctl switchover`.",
                 at_risk(status, to)
             )
         })
@@ -114,38 +114,39 @@ pub async fn failover(context: &Context, args: &Failover) -> Result<(), Stop> {
         .await
 }
 
-/// What may be lost, as far as it is known.
+/// Describes the known risk of data loss when failing over to `to`.
 pub fn at_risk(status: &StatusView, to: &str) -> String {
     let Some(member) = status.member(to) else {
         return format!("This cluster has no member {to}.");
     };
     let lag = match member.receive_lag_bytes {
-        Some(0) => "It had received everything the primary last told of.".to_owned(),
+        Some(0) => "It had received all WAL up to the primary's last reported position.".to_owned(),
         Some(lag) => format!(
-            "It lacks {} of WAL that the primary last told of.",
+            "It is {} of WAL behind the primary's last reported position.",
             bytes(lag)
         ),
-        None => "How much WAL it lacks is unknown.".to_owned(),
+        None => "Its replication lag is unknown.".to_owned(),
     };
     let holder = status
         .reign
         .as_ref()
-        .and_then(|reign| status.member(&reign.holder));
-    let heard = match holder.and_then(|holder| holder.report_age_ms) {
-        Some(age) => format!("The primary was last heard {} ago.", length(age)),
-        None => "The primary has not been heard.".to_owned(),
+        .and_then(|epoch| status.member(&epoch.holder));
+    let last_seen = match holder.and_then(|holder| holder.report_age_ms) {
+        Some(age) => format!("The primary was last seen {} ago.", length(age)),
+        None => "The primary has not been seen.".to_owned(),
     };
     let blocked = match &status.blocked {
         Some(blocked) => format!(" At risk: {}.", blocked.at_risk),
         None => String::new(),
     };
-    format!("{lag} {heard}{blocked} Transactions it does not have are LOST; the loss is recorded.")
+    format!("{lag} {last_seen}{blocked} Transactions that the new primary has not received are LOST; the \
+     loss is recorded.")
 }
 
-/// `restart`.
+/// Runs `restart`.
 ///
 /// # Errors
-/// Not confirmed, refused, failed, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
     if args.pending {
         return restart_pending(context, args).await;
@@ -159,7 +160,7 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
     if members.is_empty() {
         return context.write(&Report::single(
             "text",
-            "no member is as wanted: nothing is restarted",
+            "no member matches the conditions; nothing was restarted",
         ));
     }
     context
@@ -170,7 +171,7 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
                 .iter()
                 .any(|name| Some(name) == status.primary.as_ref())
             {
-                question = format!("{question} The primary is among them. {START_COSTS}");
+                question = format!("{question} This includes the primary. {START_COSTS}");
             }
             question
         })
@@ -183,8 +184,8 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
         let kind = RequestKind::Restart(v1::OnMember {
             member: member.clone(),
         });
-        let what = format!("restart of PostgreSQL on {member}");
-        context.ask(kind, what, None, &args.change, waiting).await?;
+        let description = format!("restart of PostgreSQL on {member}");
+        context.ask(kind, description, None, &args.change, waiting).await?;
     }
     Ok(())
 }
@@ -192,32 +193,33 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
 async fn restart_pending(context: &Context, args: &Restart) -> Result<(), Stop> {
     context
         .confirm("restart --pending", &args.change, |status| {
-            let waits = status.members.iter().filter(|it| it.pending_restart);
-            let each: Vec<String> = waits
-                .map(|it| format!("  {}: {}\n", it.name, it.pending_text()))
+            let pending = status.members.iter().filter(|member| member.pending_restart);
+            let lines: Vec<String> = pending
+                .map(|member| format!("  {}: {}\n", member.name, member.pending_text()))
                 .collect();
-            // Only the primary can lower what recovery refuses to lower.
+            // A standby refuses to lower some parameters until the primary has done so.
             let is_primary = |name: &String| Some(name) == status.primary.as_ref();
-            let lowers = status
+            let lowers_parameter = status
                 .members
                 .iter()
-                .any(|it| is_primary(&it.name) && it.pending_restart_reason.iter().any(|it| it.held));
-            let order = if lowers {
-                "The primary comes before the standbys, in place, because it has to record the lower value first"
+                .any(|member| is_primary(&member.name) && member.pending_restart_reason.iter().any(|parameter| parameter.held));
+            let order = if lowers_parameter {
+                "The primary is restarted first, in place, because it must record the lower \
+                 value before the standbys can use it"
             } else {
-                "The primary comes last, by a switchover"
+                "The primary is restarted last, through a switchover"
             };
             format!(
-                "Restart what waits for a restart, one member after the other:\n{}{order}: its sessions end, writes \
-                 pause for a moment. {START_COSTS}",
-                each.concat()
+                "Restart the members with a pending restart, one at a time:\n{}{order}: its \
+                 sessions are terminated and writes pause briefly. {START_COSTS}",
+                lines.concat()
             )
         })
         .await?;
     let waiting = waiting_of(args);
     let kind = RequestKind::RestartPending(v1::Everybody {});
-    let what = "restart of all that wait for one".to_owned();
-    context.ask(kind, what, None, &args.change, waiting).await
+    let description = "rolling restart of members with a pending restart".to_owned();
+    context.ask(kind, description, None, &args.change, waiting).await
 }
 
 fn waiting_of(args: &Restart) -> Waiting {
@@ -227,17 +229,17 @@ fn waiting_of(args: &Restart) -> Waiting {
     }
 }
 
-/// `reload`.
+/// Runs `reload`.
 ///
 /// # Errors
-/// Refused, failed, unreachable, or unknown.
+/// The request is refused, fails, reaches no member or times out.
 pub async fn reload(context: &Context, args: &OnMembers) -> Result<(), Stop> {
     let mut members = args.members.clone();
     if members.is_empty() || args.role.is_some() {
         let status = context.status().await?;
         members = planned::or_everybody(&members, &status);
         if let Some(role) = &args.role {
-            let is_primary = |name: &String| status.member(name).is_some_and(|it| it.is_primary());
+            let is_primary = |name: &String| status.member(name).is_some_and(|member| member.is_primary());
             members.retain(|name| is_primary(name) == (role == "primary"));
         }
     }
@@ -245,33 +247,33 @@ pub async fn reload(context: &Context, args: &OnMembers) -> Result<(), Stop> {
         let kind = RequestKind::Reload(v1::OnMember {
             member: member.clone(),
         });
-        let what = format!("reload on {member}");
+        let description = format!("reload on {member}");
         context
-            .ask(kind, what, None, &args.change, args.waiting)
+            .ask(kind, description, None, &args.change, args.waiting)
             .await?;
     }
     Ok(())
 }
 
-/// `reinit`.
+/// Runs `reinit`.
 ///
 /// # Errors
-/// Not confirmed, refused, failed, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn reinit(context: &Context, args: &Reinit) -> Result<(), Stop> {
     let member = &args.member;
     context
         .confirm("reinit", &args.change, |_| {
             let source = match args.from_backup {
-                true => "the newest backup and the archive",
+                true => "the latest backup and the WAL archive",
                 false => "the primary",
             };
-            let given_up = match args.force {
-                true => " A copy that is being made there is given up.",
+            let abort_note = match args.force {
+                true => " Any clone in progress on it is aborted.",
                 false => "",
             };
             format!(
-                "Make {member} anew from {source}. What only {member} has is kept aside until the new \
-                 copy follows, then removed.{given_up}"
+                "Reinitialize {member} from {source}. The old data directory of {member} is \
+                 kept until the new copy is replicating, then deleted.{abort_note}"
             )
         })
         .await?;
@@ -296,15 +298,15 @@ pub async fn reinit(context: &Context, args: &Reinit) -> Result<(), Stop> {
         .await
 }
 
-/// `pause`.
+/// Runs `pause`.
 ///
 /// # Errors
-/// Not confirmed, refused, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn pause(context: &Context, change: &Change) -> Result<(), Stop> {
     context
         .confirm("pause", change, |_| {
-            "While paused, nobody is promoted when the primary is lost. A primary still stops when it loses \
-             its lease."
+            "While the cluster is paused, there is no automatic failover. A primary that \
+             loses its lease is still stopped."
                 .to_owned()
         })
         .await?;
@@ -312,47 +314,47 @@ pub async fn pause(context: &Context, change: &Change) -> Result<(), Stop> {
         by: by(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
-    let answer = context
+    let response = context
         .client
         .change(None, message, |mut admin, request| async move {
             admin.pause(request).await
         })
         .await?;
-    context.write(&Report::single("text", &answer.text))
+    context.write(&Report::single("text", &response.text))
 }
 
-/// `resume`.
+/// Runs `resume`.
 ///
 /// # Errors
-/// Refused, unreachable, or unknown.
+/// The request is refused, reaches no member or times out.
 pub async fn resume(context: &Context, change: &Change) -> Result<(), Stop> {
     let message = v1::ResumeRequest {
         by: by(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
-    let answer = context
+    let response = context
         .client
         .change(None, message, |mut admin, request| async move {
             admin.resume(request).await
         })
         .await?;
-    context.write(&Report::single("text", &answer.text))
+    context.write(&Report::single("text", &response.text))
 }
 
-/// `cancel`.
+/// Runs `cancel`.
 ///
 /// # Errors
-/// Refused, unreachable, or unknown.
+/// The request is refused, reaches no member or times out.
 pub async fn cancel(context: &Context, args: &Cancel) -> Result<(), Stop> {
     let message = v1::CancelRequestRequest {
         request_id: args.request.clone(),
         by: by(args.reason.as_deref()),
     };
-    let answer = context
+    let response = context
         .client
         .change(None, message, |mut admin, request| async move {
             admin.cancel_request(request).await
         })
         .await?;
-    context.write(&Report::single("text", &answer.text))
+    context.write(&Report::single("text", &response.text))
 }

@@ -1,4 +1,5 @@
-//! `restore`: the whole cluster put back to an earlier moment, and what becomes of that.
+//! `restore`: in-place point-in-time recovery of the whole cluster, and its `status`, `confirm` and
+//! `undo` subcommands.
 
 use std::time::Duration;
 
@@ -18,35 +19,35 @@ use crate::output::Report;
 use crate::time::{bytes, length, moment, now_unix_ms};
 use crate::view::StatusView;
 
-/// A member may search its archive for a transaction first.
+/// Long, because the member may have to search the WAL archive for a transaction.
 const PLAN_LIMIT: Duration = Duration::from_secs(660);
-/// Members put back what they had by renaming it.
+/// Timeout for `confirm` and `undo`. Members revert by renaming directories, which is fast.
 const END_LIMIT: Duration = Duration::from_secs(120);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(500);
-/// So long a member may take to hear of a restore that the leader has accepted.
+/// Time allowed for a member to learn of a restore that the leader has accepted.
 const HEARD_LIMIT: Duration = Duration::from_secs(10);
 
-/// Runs it, or one of its verbs.
+/// Runs `restore` or one of its subcommands.
 ///
 /// # Errors
-/// Not confirmed, refused, failed, unreachable, or not over when the time is up.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn run(context: &Context, args: &Restore) -> Result<(), Stop> {
     match &args.command {
         None if args.sandbox => sandbox::start(context, args).await,
         None => begin(context, args).await,
         Some(RestoreCommand::Status(watch)) => {
             context
-                .show(*watch, async |it| Ok(report(get(it).await?.as_ref())))
+                .show(*watch, async |context| Ok(report(get(context).await?.as_ref())))
                 .await
         }
         Some(RestoreCommand::Confirm(change)) => {
-            let question = "Keep the restored cluster: what every member had before is removed, and cannot come back.";
+            let question = "Keep the restored cluster. The pre-restore data directory of every member is \
+             deleted permanently.";
             end(context, change, question, true).await
         }
         Some(RestoreCommand::Undo(change)) => {
-            let question = "Go back to what was before the restore: everything written since then is given up, sessions \
-                            end, writes pause for some seconds.";
+            let question = "Revert to the state before the restore. Everything written since the restore is \
+             discarded, sessions are terminated and writes pause for a few seconds.";
             end(context, change, question, false).await
         }
     }
@@ -76,7 +77,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), Stop> {
     if !context.global.yes {
         eprint!("{text}");
         confirm::ask(&format!(
-            "Put the whole cluster {} back to {}.",
+            "Restore the whole cluster {} to {}.",
             status.cluster, plan.target
         ))?;
     }
@@ -100,13 +101,13 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), Stop> {
         })
         .await?;
     let is_over =
-        |it: &v1::Restore| it.id == id && (args.no_wait || matches!(&*it.stage, "open" | "failed"));
-    // Whoever is asked may hear of it a moment later.
-    let limit = match args.no_wait {
+        |restore: &v1::Restore| restore.id == id && (args.no_wait || matches!(&*restore.stage, "open" | "failed"));
+    // Even with --no-wait, the polled member may learn of the restore slightly later.
+    let timeout = match args.no_wait {
         true => HEARD_LIMIT,
         false => args.timeout,
     };
-    follow(context, limit, is_over).await
+    follow(context, timeout, is_over).await
 }
 
 async fn plan(
@@ -118,55 +119,57 @@ async fn plan(
         target: Some(target(&args.target)),
         backup: args.backup.clone().unwrap_or_default(),
     };
-    let ask = async |mut client: RestoresClient<Channel>, request| client.plan(request).await;
-    first_that_can(context, args, status, PLAN_LIMIT, message, ask).await
+    let call = async |mut client: RestoresClient<Channel>, request| client.plan(request).await;
+    first_that_can(context, args, status, PLAN_LIMIT, message, call).await
 }
 
-/// The first member that can makes the copy: a standby spares the primary the work.
+/// Sends `message` to each eligible member until one accepts it. Standbys come first, to keep the
+/// load off the primary.
 pub(super) async fn first_that_can<M: Clone, T>(
     context: &Context,
     args: &Restore,
     status: &StatusView,
-    limit: Duration,
+    timeout: Duration,
     message: M,
-    ask: impl AsyncFn(RestoresClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
+    call: impl AsyncFn(RestoresClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
 ) -> Result<T, Stop> {
-    let is_wanted = |name: &str| args.member.as_deref().is_none_or(|it| it == name);
+    let is_wanted = |name: &str| args.member.as_deref().is_none_or(|wanted| wanted == name);
     let mut members: Vec<_> = status.members.iter().collect();
-    members.retain(|it| is_wanted(&it.name) && it.role != "witness");
-    members.sort_by_key(|it| (it.is_primary(), it.state != "streaming"));
+    members.retain(|member| is_wanted(&member.name) && member.role != "witness");
+    members.sort_by_key(|member| (member.is_primary(), member.state != "streaming"));
     let mut refused: Vec<String> = Vec::new();
     for member in members {
         let channel = match context.client.channel(&member.peer).await {
             Ok(channel) => channel,
-            Err(stop) => {
-                refused.push(stop.text);
+            Err(error) => {
+                refused.push(error.text);
                 continue;
             }
         };
         let request = context.client.authorised(message.clone())?;
-        let answer = ask(RestoresClient::new(channel), request);
-        match tokio::time::timeout(limit, answer).await {
-            Ok(Ok(answer)) => return Ok(answer.into_inner()),
+        let response = call(RestoresClient::new(channel), request);
+        match tokio::time::timeout(timeout, response).await {
+            Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) if status.code() != tonic::Code::FailedPrecondition => {
                 return Err(Stop::from_status(&status));
             }
             Ok(Err(status)) => refused.push(status.message().to_owned()),
-            Err(_) => refused.push(format!("{} did not answer in time", member.name)),
+            Err(_) => refused.push(format!("{} did not respond in time", member.name)),
         }
     }
     refused.dedup();
-    let why = match refused.as_slice() {
-        [] => "there is no such member with a PostgreSQL".to_owned(),
-        why => why.join("\n"),
+    let reason = match refused.as_slice() {
+        [] => "no matching member runs PostgreSQL".to_owned(),
+        reason => reason.join("\n"),
     };
-    Err(Stop::new(Kind::Refused, why))
+    Err(Stop::new(Kind::Refused, reason))
 }
 
 fn tell(plan: &v1::RestorePlan, status: &StatusView) -> String {
     let complete = u64::try_from(plan.complete_unix_ms).unwrap_or(0);
     let mut text = format!(
-        "The whole cluster {} back to {}\n  - {} makes the copy: backup {} (complete {}, {}), then WAL along timeline {}\n",
+        "Restore plan for cluster {}, target {}\n  - {} restores backup {} (completed {}, \
+         {}), then replays WAL along timeline {}\n",
         status.cluster,
         plan.target,
         plan.member,
@@ -175,12 +178,12 @@ fn tell(plan: &v1::RestorePlan, status: &StatusView) -> String {
         bytes(plan.bytes),
         plan.timeline
     );
-    let proven = status.verifications.as_ref();
-    let proven = proven.and_then(|it| it.newest_stored.as_ref()?.verification.as_ref());
-    if let Some((found, rto)) = proven.and_then(|it| Some((it, it.rto_ms?))) {
+    let verified = status.verifications.as_ref();
+    let verified = verified.and_then(|job| job.newest_stored.as_ref()?.verification.as_ref());
+    if let Some((result, rto)) = verified.and_then(|verification| Some((verification, verification.rto_ms?))) {
         text.push_str(&format!(
-            "  - the newest verification restored {} in {}\n",
-            bytes(found.bytes),
+            "  - the latest verification restored {} in {}\n",
+            bytes(result.bytes),
             length(rto)
         ));
     }
@@ -221,20 +224,20 @@ async fn get(context: &Context) -> Result<Option<v1::Restore>, Stop> {
     Ok(reply.restore)
 }
 
-/// Tells each new word on stderr until it is over.
+/// Prints each change of progress on stderr until `is_over` returns true.
 async fn follow(
     context: &Context,
-    limit: Duration,
+    timeout: Duration,
     is_over: impl Fn(&v1::Restore) -> bool,
 ) -> Result<(), Stop> {
-    let deadline = Instant::now() + limit;
-    let mut said = String::new();
+    let deadline = Instant::now() + timeout;
+    let mut last_line = String::new();
     loop {
         let restore = match get(context).await {
             Ok(restore) => restore,
-            // Members come and go while the primary is taken away.
-            Err(stop) if stop.kind == Kind::Unreachable && Instant::now() < deadline => None,
-            Err(stop) => return Err(stop),
+            // Members may be briefly unreachable while the primary is being stopped.
+            Err(error) if error.kind == Kind::Unreachable && Instant::now() < deadline => None,
+            Err(error) => return Err(error),
         };
         if let Some(restore) = &restore {
             if restore.stage == "failed" && is_over(restore) {
@@ -244,14 +247,15 @@ async fn follow(
                 return context.write(&report(Some(restore)));
             }
             let line = format!("{}: {}", restore.stage, restore.text);
-            if line != said {
+            if line != last_line {
                 eprintln!("{line}");
-                said = line;
+                last_line = line;
             }
         }
         if Instant::now() + PAUSE >= deadline {
             let text = format!(
-                "not over yet ({said}). It goes on: `clusterctl restore status` shows how far it is"
+                "the restore has not finished ({last_line}) and is still running; follow it with \
+                 `clusterctl restore status`"
             );
             return Err(Stop::new(Kind::TimedOut, text));
         }
@@ -263,7 +267,7 @@ async fn end(
     context: &Context,
     change: &Change,
     question: &str,
-    is_kept: bool,
+    should_keep: bool,
 ) -> Result<(), Stop> {
     if !change.dry_run && !context.global.yes {
         confirm::possible(false, "restore")?;
@@ -276,37 +280,38 @@ async fn end(
         by: by(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
-    let answer = context
+    let response = context
         .client
         .change_on(None, message, |channel, request| async move {
             let mut client = RestoresClient::new(channel);
-            match is_kept {
+            match should_keep {
                 true => client.confirm(request).await,
                 false => client.undo(request).await,
             }
         })
         .await?;
     if change.dry_run {
-        return context.write(&report(Some(&answer)));
+        return context.write(&report(Some(&response)));
     }
     let ended = ["confirmed", "undone", "failed"];
-    let is_over = |it: &v1::Restore| ended.contains(&it.stage.as_str()) && it.id == answer.id;
+    let is_over = |restore: &v1::Restore| ended.contains(&restore.stage.as_str()) && restore.id == response.id;
     match follow(context, END_LIMIT, is_over).await {
-        // Called off before anything was touched: as asked.
-        Err(stop) if stop.kind == Kind::Failed && !is_kept => {
-            context.write(&Report::single("text", &stop.text))
+        // An undo before anything was changed ends in stage `failed`, which is the requested
+        // outcome.
+        Err(error) if error.kind == Kind::Failed && !should_keep => {
+            context.write(&Report::single("text", &error.text))
         }
         ended => ended,
     }
 }
 
-/// `restore status`.
+/// Renders `restore status`.
 pub fn report(restore: Option<&v1::Restore>) -> Report {
     let Some(restore) = restore else {
-        return Report::single("text", "The cluster was never restored");
+        return Report::single("text", "The cluster has never been restored");
     };
     let mut human = format!(
-        "Restore to {}: {}\n{}\nasked {} ({} ago) by {}\n",
+        "Restore to {}: {}\n{}\nrequested {} ({} ago) by {}\n",
         restore.target,
         restore.stage,
         restore.text,
@@ -316,9 +321,9 @@ pub fn report(restore: Option<&v1::Restore>) -> Report {
     );
     if !restore.end.is_empty() {
         let newest = restore.newest_commit_unix_ms;
-        let newest = newest.map(|at| format!("; its newest commit is of {}", moment(at)));
+        let newest = newest.map(|at| format!("; last commit at {}", moment(at)));
         human.push_str(&format!(
-            "copy of {}, from backup {}, ends at {} of timeline {}{}\n",
+            "restored on {} from backup {}, up to {} on timeline {}{}\n",
             restore.member,
             restore.backup,
             restore.end,
@@ -328,7 +333,7 @@ pub fn report(restore: Option<&v1::Restore>) -> Report {
     }
     if !restore.keep_aside.is_empty() {
         let names = restore.keep_aside.join(", ");
-        human.push_str(&format!("what was before is kept on {names}\n"));
+        human.push_str(&format!("pre-restore data directories are kept on {names}\n"));
     }
     let columns = ["id", "target", "stage", "text"]
         .map(str::to_owned)

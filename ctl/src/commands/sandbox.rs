@@ -1,4 +1,5 @@
-//! `restore --sandbox`: a copy of the cluster as it was, beside it, to look into or to take a table from.
+//! `restore --sandbox`: starts a temporary read-only copy of the cluster at an earlier point, for
+//! example to recover one table.
 
 use cluster_proto::v1;
 use cluster_proto::v1::restores_client::RestoresClient;
@@ -12,10 +13,10 @@ use crate::exit::Stop;
 use crate::output::Report;
 use crate::time::moment;
 
-/// Makes it, and says how to reach it.
+/// Starts the sandbox and prints how to connect to it.
 ///
 /// # Errors
-/// No member can; each says why.
+/// No member can start the sandbox. The error lists each member's reason.
 pub async fn start(context: &Context, args: &Restore) -> Result<(), Stop> {
     let status = context.status().await?;
     let message = v1::StartSandboxRequest {
@@ -24,36 +25,35 @@ pub async fn start(context: &Context, args: &Restore) -> Result<(), Stop> {
         keep_ms: u64::try_from(args.keep_for.as_millis()).unwrap_or(u64::MAX),
         by: by(args.change.reason.as_deref()),
     };
-    eprintln!("A member makes the copy; that takes as long as a restore …");
-    let ask =
+    eprintln!("Creating the sandbox; this takes as long as a restore …");
+    let call =
         async |mut client: RestoresClient<Channel>, request| client.start_sandbox(request).await;
-    let made = first_that_can(context, args, &status, args.timeout, message, ask).await?;
-    context.write(&report(&made))
+    let sandbox = first_that_can(context, args, &status, args.timeout, message, call).await?;
+    context.write(&report(&sandbox))
 }
 
-fn report(made: &v1::Sandbox) -> Report {
+fn report(sandbox: &v1::Sandbox) -> Report {
     let at = |unix_ms: i64| moment(u64::try_from(unix_ms).unwrap_or(0));
-    let newest = match made.newest_commit_unix_ms {
-        Some(commit) => format!("newest commit {}", at(commit)),
-        None => "as the backup has it".to_owned(),
+    let newest = match sandbox.newest_commit_unix_ms {
+        Some(commit) => format!("last commit at {}", at(commit)),
+        None => "state as of the backup".to_owned(),
     };
-    let v1::Sandbox { member, folder, .. } = made;
-    let until = at(made.until_unix_ms);
+    let v1::Sandbox { member, folder, .. } = sandbox;
+    let until = at(sandbox.until_unix_ms);
     let columns = ["member", "dsn", "at", "backup", "until"];
     let dsn = format!("host={folder} dbname=postgres");
-    let cells = [member, &dsn, &made.at, &made.backup, &until];
+    let cells = [member, &dsn, &sandbox.at, &sandbox.backup, &until];
     Report {
         human: format!(
-            "A read-only copy runs on {member}: {newest}, at {}. It removes itself at {until}.\n\
-             On {member}, as PostgreSQL's user:\n  \
-             psql '{dsn}'\n  \
-             pg_dump 'host={folder} dbname=DATABASE' --table=TABLE > table.sql\n  \
-             pg_ctl -D {folder} stop    # done earlier: it is removed then\n",
-            made.at
+            "A read-only copy is running on {member}: {newest}, LSN {}. It will be removed \
+             at {until}.\nOn {member}, as the PostgreSQL user:\n  psql '{dsn}'\n  pg_dump \
+             'host={folder} dbname=DATABASE' --table=TABLE > table.sql\n  pg_ctl -D {folder} \
+             stop    # stops and removes it early\n",
+            sandbox.at
         ),
         data: serde_json::json!({
-            "member": member, "folder": folder, "dsn": dsn, "at": made.at, "backup": made.backup,
-            "newest_commit_unix_ms": made.newest_commit_unix_ms, "until_unix_ms": made.until_unix_ms,
+            "member": member, "folder": folder, "dsn": dsn, "at": sandbox.at, "backup": sandbox.backup,
+            "newest_commit_unix_ms": sandbox.newest_commit_unix_ms, "until_unix_ms": sandbox.until_unix_ms,
         }),
         rows: vec![
             columns.map(str::to_owned).to_vec(),

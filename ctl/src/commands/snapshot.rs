@@ -1,4 +1,4 @@
-//! `snapshot`: the whole cluster as one file.
+//! `snapshot`: creates, lists, downloads and restores single-file snapshots of the cluster.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -15,20 +15,20 @@ use crate::exit::{Kind, Stop};
 use crate::output::{Align, Paint, Report, table};
 use crate::time::moment;
 
-/// Between two pieces of a file.
+/// Timeout for each chunk of a download.
 const CHUNK_LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs one of them.
+/// Runs a `snapshot` subcommand.
 ///
 /// # Errors
-/// Refused, failed, or nobody answered.
+/// The request is refused, fails or reaches no member.
 pub async fn run(context: &Context, command: &SnapshotCommand) -> Result<(), Stop> {
     match command {
         SnapshotCommand::Create(args) => create(context, args).await,
         SnapshotCommand::Status(args) => {
             context
-                .show(args.watch, async |it| {
-                    Ok(status(&get(it, &args.uuid).await?, it.paint))
+                .show(args.watch, async |context| {
+                    Ok(status(&get(context, &args.uuid).await?, context.paint))
                 })
                 .await
         }
@@ -47,11 +47,11 @@ pub async fn run(context: &Context, command: &SnapshotCommand) -> Result<(), Sto
     }
 }
 
-/// `snapshot restore` needs no cluster: the program for that takes this one's place. Returns only if it
-/// cannot be started.
+/// Replaces this process with `clusterd-backup snapshot restore`, which needs no cluster. Returns
+/// only if that cannot be started.
 pub fn restore(args: &RestoreSnapshot) -> Stop {
-    let beside = std::env::current_exe().map(|own| own.with_file_name("clusterd-backup"));
-    let program = beside
+    let sibling = std::env::current_exe().map(|own| own.with_file_name("clusterd-backup"));
+    let program = sibling
         .ok()
         .filter(|path| path.exists())
         .unwrap_or_else(|| PathBuf::from("clusterd-backup"));
@@ -66,7 +66,7 @@ pub fn restore(args: &RestoreSnapshot) -> Stop {
         command.args(["--tablespace-mapping", mapping]);
     }
     let error = command.exec();
-    let text = format!("{} could not be started: {error}", program.display());
+    let text = format!("could not start {}: {error}", program.display());
     Stop::new(Kind::Usage, text)
 }
 
@@ -105,7 +105,7 @@ async fn get(context: &Context, uuid: &str) -> Result<v1::Snapshot, Stop> {
         .await
 }
 
-/// `snapshot status`.
+/// Renders `snapshot status`.
 pub fn status(snapshot: &v1::Snapshot, paint: Paint) -> Report {
     let columns = [
         ("Member", Align::Left),
@@ -115,7 +115,7 @@ pub fn status(snapshot: &v1::Snapshot, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = snapshot
         .members
         .iter()
-        .map(|it| vec![it.name.clone(), it.status.clone(), it.why.clone()])
+        .map(|member| vec![member.name.clone(), member.status.clone(), member.why.clone()])
         .collect();
     let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
@@ -137,7 +137,7 @@ pub fn status(snapshot: &v1::Snapshot, paint: Paint) -> Report {
     }
 }
 
-/// `snapshot list`.
+/// Renders `snapshot list`.
 pub fn list(reply: &v1::ListSnapshotsReply, paint: Paint) -> Report {
     let columns = [
         ("Snapshot", Align::Left),
@@ -153,24 +153,24 @@ pub fn list(reply: &v1::ListSnapshotsReply, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = reply
         .snapshots
         .iter()
-        .map(|it| {
-            let file = it.file.clone().unwrap_or_default();
-            let bytes = it.file.as_ref().map(|file| file.bytes.to_string());
-            let encrypted = if it.recipients.is_empty() {
+        .map(|snapshot| {
+            let file = snapshot.file.clone().unwrap_or_default();
+            let bytes = snapshot.file.as_ref().map(|file| file.bytes.to_string());
+            let encrypted = if snapshot.recipients.is_empty() {
                 "no"
             } else {
                 "yes"
             };
             vec![
-                it.id.clone(),
-                it.status.clone(),
-                it.taker.clone(),
-                moment(it.at_unix_ms),
-                it.epoch.to_string(),
+                snapshot.id.clone(),
+                snapshot.status.clone(),
+                snapshot.taker.clone(),
+                moment(snapshot.at_unix_ms),
+                snapshot.epoch.to_string(),
                 file.end,
                 bytes.unwrap_or_default(),
                 encrypted.to_owned(),
-                it.why.clone(),
+                snapshot.why.clone(),
             ]
         })
         .collect();
@@ -185,14 +185,14 @@ pub fn list(reply: &v1::ListSnapshotsReply, paint: Paint) -> Report {
         ));
     }
     let snapshots: Vec<serde_json::Value> = reply.snapshots.iter().map(document).collect();
-    let origin = origin.map(|it| {
+    let origin = origin.map(|source| {
         serde_json::json!({
-            "snapshot": it.snapshot,
-            "cluster_id": it.cluster_id,
-            "generation": it.generation,
-            "epoch": it.epoch,
-            "timeline": it.timeline,
-            "end": it.end,
+            "snapshot": source.snapshot,
+            "cluster_id": source.cluster_id,
+            "generation": source.generation,
+            "epoch": source.epoch,
+            "timeline": source.timeline,
+            "end": source.end,
         })
     });
     Report {
@@ -206,7 +206,7 @@ fn document(snapshot: &v1::Snapshot) -> serde_json::Value {
     let members = snapshot
         .members
         .iter()
-        .map(|it| serde_json::json!({ "name": it.name, "status": it.status, "reason": it.why }));
+        .map(|member| serde_json::json!({ "name": member.name, "status": member.status, "reason": member.why }));
     let members: Vec<serde_json::Value> = members.collect();
     let file = snapshot.file.as_ref().map(|file| {
         serde_json::json!({
@@ -235,18 +235,19 @@ fn document(snapshot: &v1::Snapshot) -> serde_json::Value {
 async fn download(context: &Context, uuid: &str) -> Result<(), Stop> {
     if std::io::stdout().is_terminal() {
         let text = format!(
-            "the file goes to stdout: `clusterctl snapshot download {uuid} > snapshot-{uuid}.tar`"
+            "refusing to write a snapshot to a terminal; use `clusterctl snapshot download \
+             {uuid} > snapshot-{uuid}.tar`"
         );
         return Err(Stop::new(Kind::Usage, text));
     }
     let snapshot = get(context, uuid).await?;
     let Some(file) = &snapshot.file else {
-        let why = match snapshot.why.as_str() {
+        let reason = match snapshot.why.as_str() {
             "" => String::new(),
-            why => format!(": {why}"),
+            reason => format!(": {reason}"),
         };
         let text = format!(
-            "snapshot {uuid} is {}{why}; there is no file",
+            "snapshot {uuid} is {}{reason}; there is no file to download",
             snapshot.status
         );
         return Err(Stop::new(Kind::Refused, text));
@@ -256,42 +257,43 @@ async fn download(context: &Context, uuid: &str) -> Result<(), Stop> {
     };
     let request = context.client.authorised(message)?;
     let channel = context.client.channel(&snapshot.taker_peer).await?;
-    let answer = SnapshotsClient::new(channel).download(request).await;
-    let mut chunks = answer
+    let response = SnapshotsClient::new(channel).download(request).await;
+    let mut chunks = response
         .map_err(|status| Stop::from_status(&status))?
         .into_inner();
     let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
     let mut out = std::io::stdout().lock();
     let mut bytes = 0_u64;
-    let broken = |bytes: u64, why: &str| {
+    let download_error = |bytes: u64, reason: &str| {
         let text = format!(
-            "after {bytes} of {} bytes: {why}; what was written is no snapshot",
+            "download failed after {bytes} of {} bytes: {reason}; the output is not a valid \
+             snapshot",
             file.bytes
         );
         Stop::new(Kind::Failed, text)
     };
     loop {
         let next = tokio::time::timeout(CHUNK_LIMIT, chunks.message()).await;
-        let next = next.map_err(|_| broken(bytes, "nothing more came"))?;
-        let Some(chunk) = next.map_err(|status| broken(bytes, status.message()))? else {
+        let next = next.map_err(|_| download_error(bytes, "timed out waiting for data"))?;
+        let Some(chunk) = next.map_err(|status| download_error(bytes, status.message()))? else {
             break;
         };
         digest.update(&chunk.data);
         bytes += chunk.data.len() as u64;
         out.write_all(&chunk.data)
-            .map_err(|error| broken(bytes, &error.to_string()))?;
+            .map_err(|error| download_error(bytes, &error.to_string()))?;
     }
     out.flush()
-        .map_err(|error| broken(bytes, &error.to_string()))?;
-    let found = digest.finish();
-    let found: String = found
+        .map_err(|error| download_error(bytes, &error.to_string()))?;
+    let actual = digest.finish();
+    let actual: String = actual
         .as_ref()
         .iter()
-        .map(|it| format!("{it:02x}"))
+        .map(|byte| format!("{byte:02x}"))
         .collect();
-    if bytes != file.bytes || found != file.sha256 {
-        let why = format!("its SHA-256 is {found}, not {}", file.sha256);
-        return Err(broken(bytes, &why));
+    if bytes != file.bytes || actual != file.sha256 {
+        let reason = format!("checksum mismatch: SHA-256 is {actual}, expected {}", file.sha256);
+        return Err(download_error(bytes, &reason));
     }
     eprintln!("Downloaded {bytes} bytes successfully");
     Ok(())

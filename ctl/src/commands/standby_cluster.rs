@@ -1,4 +1,5 @@
-//! `promote-cluster` and `demote-cluster`: two clusters change places.
+//! `promote-cluster` and `demote-cluster`: swaps the roles of a primary cluster and its standby
+//! cluster.
 
 use cluster_proto::v1;
 
@@ -8,19 +9,20 @@ use crate::ask::by;
 use crate::exit::{Kind, Stop};
 use crate::output::Report;
 
-/// Ends the following, and waits until a member accepts writes.
+/// Stops following the other cluster and waits until a member accepts writes.
 ///
 /// # Errors
-/// It is no standby cluster, nobody answers, or there was no primary in time.
+/// This is not a standby cluster, no member responds, or there is no primary before the timeout.
 pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), Stop> {
-    let now = settings::settings(context).await?;
-    if follows(&now).is_none() {
+    let current = settings::settings(context).await?;
+    if follows(&current).is_none() {
         return Err(Stop::new(
             Kind::Refused,
-            "this is no standby cluster: it has, or gets, a primary by itself (see `clusterctl status`)",
+            "this is not a standby cluster, so it chooses its primary automatically (see \
+             `clusterctl status`)",
         ));
     }
-    if !set(context, &now, "", &args.change, "promote-cluster").await? {
+    if !set(context, &current, "", &args.change, "promote-cluster").await? {
         return Ok(());
     }
     let wanted = Wait {
@@ -33,17 +35,18 @@ pub async fn promote(context: &Context, args: &PromoteCluster) -> Result<(), Sto
     wait::run(context, &wanted).await
 }
 
-/// Ends the primary in order, and waits until the members follow.
+/// Shuts the primary down cleanly and waits for a standby leader.
 ///
 /// # Errors
-/// It is a standby cluster already, nobody answers, or the primary had not ended in time.
+/// This is already a standby cluster, no member responds, or there is no standby leader before the
+/// timeout.
 pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), Stop> {
-    let now = settings::settings(context).await?;
-    if let Some(other) = follows(&now) {
-        let text = format!("this is a standby cluster of {other} already");
+    let current = settings::settings(context).await?;
+    if let Some(other) = follows(&current) {
+        let text = format!("this is already a standby cluster of {other}");
         return Err(Stop::new(Kind::Refused, text));
     }
-    if !set(context, &now, &args.to, &args.change, "demote-cluster").await? {
+    if !set(context, &current, &args.to, &args.change, "demote-cluster").await? {
         return Ok(());
     }
     let status = wait::until(context, args.timeout, |status| {
@@ -53,18 +56,18 @@ pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), Stop>
         }
     })
     .await?;
-    let leader = status.standby_leader().map_or("", |it| it.name.as_str());
+    let leader = status.standby_leader().map_or("", |member| member.name.as_str());
     context.write(&Report::single("standby_leader", leader))
 }
 
-fn follows(now: &v1::SettingsReply) -> Option<&String> {
-    now.settings.as_ref()?.standby_cluster.as_ref()
+fn follows(current: &v1::SettingsReply) -> Option<&String> {
+    current.settings.as_ref()?.standby_cluster.as_ref()
 }
 
-/// Whether it was carried out, and not only looked at.
+/// Sets `standby_cluster`. Returns false for a dry run.
 async fn set(
     context: &Context,
-    now: &v1::SettingsReply,
+    current: &v1::SettingsReply,
     to: &str,
     change: &Change,
     verb: &str,
@@ -77,7 +80,7 @@ async fn set(
         }],
         by: by(change.reason.as_deref()),
         dry_run: change.dry_run,
-        expected_revision: Some(now.revision),
+        expected_revision: Some(current.revision),
         ..v1::ChangeSettingsRequest::default()
     };
     settings::change(context, message, verb).await?;

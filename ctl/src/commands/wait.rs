@@ -1,4 +1,4 @@
-//! `wait`: until the cluster is as wanted. Scripts begin with it.
+//! `wait`: blocks until the cluster reaches a given state. Intended for scripts.
 
 use std::time::Duration;
 
@@ -11,53 +11,52 @@ use crate::output::Report;
 use crate::quorum::best_member;
 use crate::view::{MemberView, StatusView};
 
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Looks until everything wanted is so, and prints the primary's name.
+/// Waits until all conditions hold, then prints the name of the primary.
 ///
 /// # Errors
-/// As [`until`].
+/// See [`until`].
 pub async fn run(context: &Context, wanted: &Wait) -> Result<(), Stop> {
     let status = until(context, wanted.timeout, |status| unmet(status, wanted)).await?;
     let primary = status.primary.as_deref().unwrap_or("");
     context.write(&Report::single("primary", primary))
 }
 
-/// Looks until nothing is missing; a cluster that does not answer for a moment is asked again.
+/// Polls the status until `unmet` returns nothing. Keeps polling while the cluster is unreachable.
 ///
 /// # Errors
-/// It was not so in time; what was missing is said.
+/// The conditions are not met before the timeout. The error lists the unmet ones.
 pub async fn until(
     context: &Context,
-    limit: Duration,
+    timeout: Duration,
     unmet: impl Fn(&StatusView) -> Vec<String>,
 ) -> Result<StatusView, Stop> {
-    let deadline = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     let mut missing = Vec::new();
-    let mut last_stop = None;
+    let mut last_error = None;
     loop {
         // No warning about a stale view: that is normal while members start.
         match tokio::time::timeout_at(deadline, best_member(&context.client)).await {
             Ok(Ok((_, status))) => {
                 let status = StatusView::from(&status);
-                last_stop = None;
+                last_error = None;
                 missing = unmet(&status);
                 if missing.is_empty() {
                     return Ok(status);
                 }
             }
-            Ok(Err(stop)) if stop.kind == Kind::Unreachable => last_stop = Some(stop),
-            Ok(Err(stop)) => return Err(stop),
+            Ok(Err(error)) if error.kind == Kind::Unreachable => last_error = Some(error),
+            Ok(Err(error)) => return Err(error),
             Err(_) => {}
         }
         if Instant::now() + PAUSE >= deadline {
-            return Err(match last_stop {
-                Some(stop) if missing.is_empty() => stop,
-                Some(stop) => Stop::new(Kind::TimedOut, stop.text),
+            return Err(match last_error {
+                Some(error) if missing.is_empty() => error,
+                Some(error) => Stop::new(Kind::TimedOut, error.text),
                 None => Stop::new(
                     Kind::TimedOut,
-                    format!("still missing: {}", missing.join("; ")),
+                    format!("still waiting for: {}", missing.join("; ")),
                 ),
             });
         }
@@ -65,7 +64,7 @@ pub async fn until(
     }
 }
 
-/// What is not as wanted, each as a phrase.
+/// Returns a description of each unmet condition.
 pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
     let mut missing = Vec::new();
     if status.is_stale {
@@ -74,15 +73,15 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
     let is_open = status
         .reign
         .as_ref()
-        .is_some_and(|reign| reign.is_activated);
+        .is_some_and(|epoch| epoch.is_activated);
     let primary = status.primary.as_deref().filter(|_| is_open);
     if let Some(name) = &wanted.primary
         && primary != Some(name)
     {
-        let now = primary.unwrap_or("nobody");
-        missing.push(format!("{name} as primary (it is {now})"));
+        let current = primary.unwrap_or("none");
+        missing.push(format!("{name} as primary (current primary: {current})"));
     }
-    // All that a standby cluster can be: everybody streams.
+    // A standby cluster has no primary; it is healthy when all members stream.
     let needs_primary = wanted.open || status.standby_cluster.is_none();
     if (wanted.healthy || wanted.streaming || wanted.open) && needs_primary && primary.is_none() {
         missing.push("a primary that accepts writes".to_owned());
@@ -94,7 +93,7 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
     if wanted.healthy || wanted.streaming {
         for member in standbys.filter(|member| !streams(member, status)) {
             missing.push(format!(
-                "{} streaming in epoch {} (it is {})",
+                "{} streaming in epoch {} (state: {})",
                 member.name, status.epoch, member.state
             ));
         }
@@ -102,7 +101,7 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
     if wanted.healthy {
         if status.voters_up < status.voters_total {
             missing.push(format!(
-                "{} voters (heard: {})",
+                "{} voters ({} reachable)",
                 status.voters_total, status.voters_up
             ));
         }
@@ -110,7 +109,7 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
             missing.push("a Raft leader".to_owned());
         }
         for member in status.members.iter().filter(|member| member.busy.is_some()) {
-            missing.push(format!("the end of long work on {}", member.name));
+            missing.push(format!("the operation in progress on {} to finish", member.name));
         }
         if status.confirming.is_settling {
             missing.push("a stable set of synchronous standbys".to_owned());
@@ -122,7 +121,8 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
     missing
 }
 
-/// A standby cluster has no reign, so there is no epoch to be in.
+/// Returns whether `member` streams in the current epoch. A standby cluster has no epoch to
+/// compare.
 fn streams(member: &MemberView, status: &StatusView) -> bool {
     let is_current = status.standby_cluster.is_some() || member.epoch == Some(status.epoch);
     member.state == "streaming" && is_current

@@ -1,11 +1,12 @@
-//! Backups, verifications and prunings, the audit of the archive, and what was promised.
+//! Views of scheduled backups, verifications and prunings, the WAL archive audit and recovery
+//! objectives.
 
 use cluster_proto::v1;
 use serde::Serialize;
 
 use super::some;
 
-/// Backups that the cluster takes by itself; verifications and prunings likewise.
+/// The schedule and latest runs of backups, verifications or prunings.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct BackupsView {
@@ -16,12 +17,12 @@ pub struct BackupsView {
 }
 
 impl From<&v1::ScheduledBackups> for BackupsView {
-    fn from(found: &v1::ScheduledBackups) -> Self {
+    fn from(message: &v1::ScheduledBackups) -> Self {
         Self {
-            schedule: found.schedule.clone(),
-            next_unix_ms: found.next_unix_ms,
-            newest: found.newest.as_ref().map(BackupRunView::from),
-            newest_stored: found.newest_stored.as_ref().map(BackupRunView::from),
+            schedule: message.schedule.clone(),
+            next_unix_ms: message.next_unix_ms,
+            newest: message.newest.as_ref().map(BackupRunView::from),
+            newest_stored: message.newest_stored.as_ref().map(BackupRunView::from),
         }
     }
 }
@@ -61,7 +62,7 @@ impl From<&v1::BackupRun> for BackupRunView {
     }
 }
 
-/// What a verification found.
+/// The result of a backup verification.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct VerificationView {
@@ -79,24 +80,24 @@ pub struct VerificationView {
 }
 
 impl From<&v1::Verification> for VerificationView {
-    fn from(found: &v1::Verification) -> Self {
+    fn from(message: &v1::Verification) -> Self {
         Self {
-            verdict: found.verdict.clone(),
-            level: found.level.clone(),
-            backup: some(&found.backup),
-            bytes: found.bytes,
-            rto_ms: found.rto_ms,
-            rpo_ms: found.rpo_ms,
-            host: found.host.clone(),
-            version: found.version.clone(),
-            postgres: some(&found.postgres),
-            by: found.by.clone(),
-            problems: found.problems.clone(),
+            verdict: message.verdict.clone(),
+            level: message.level.clone(),
+            backup: some(&message.backup),
+            bytes: message.bytes,
+            rto_ms: message.rto_ms,
+            rpo_ms: message.rpo_ms,
+            host: message.host.clone(),
+            version: message.version.clone(),
+            postgres: some(&message.postgres),
+            by: message.by.clone(),
+            problems: message.problems.clone(),
         }
     }
 }
 
-/// What was promised about getting data back, and what was measured.
+/// A recovery objective and its latest measurement.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct ObjectiveView {
@@ -110,20 +111,20 @@ pub struct ObjectiveView {
 }
 
 impl From<&v1::Objective> for ObjectiveView {
-    fn from(found: &v1::Objective) -> Self {
+    fn from(message: &v1::Objective) -> Self {
         Self {
-            name: found.name.clone(),
-            limit_ms: found.limit_ms,
-            measured_ms: found.measured_ms,
-            at_unix_ms: found.at_unix_ms,
-            since_unix_ms: found.since_unix_ms,
-            of: found.of.clone(),
-            verdict: found.verdict.clone(),
+            name: message.name.clone(),
+            limit_ms: message.limit_ms,
+            measured_ms: message.measured_ms,
+            at_unix_ms: message.at_unix_ms,
+            since_unix_ms: message.since_unix_ms,
+            of: message.of.clone(),
+            verdict: message.verdict.clone(),
         }
     }
 }
 
-/// Whether the archive leads from the oldest backup to now.
+/// The result of checking the WAL archive for gaps since the oldest backup.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct AuditView {

@@ -1,11 +1,11 @@
-//! What has happened: lines of history and events of the stream.
+//! Views of history entries and events.
 
 use cluster_proto::v1;
 use serde::Serialize;
 
 use super::{lsn, some};
 
-/// One line of history.
+/// One history entry.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct HistoryView {

@@ -1,4 +1,4 @@
-//! A member, as `GetStatus` tells of it.
+//! Views of a member, from `GetStatus`.
 
 use std::collections::BTreeMap;
 
@@ -51,21 +51,21 @@ pub struct MemberView {
 }
 
 impl MemberView {
-    /// `shared_buffers 128MB -> 1GB, …`
+    /// Formats the changes that need a restart: `shared_buffers 128MB -> 1GB, …`.
     pub fn pending_text(&self) -> String {
-        let each: Vec<String> = self
+        let changes: Vec<String> = self
             .pending_restart_reason
             .iter()
-            .map(|it| format!("{} {} -> {}", it.name, it.from, it.to))
+            .map(|pending| format!("{} {} -> {}", pending.name, pending.from, pending.to))
             .collect();
-        each.join(", ")
+        changes.join(", ")
     }
 
-    pub(super) fn new(member: &v1::MemberStatus, reign: Option<&v1::Reign>) -> Self {
+    pub(super) fn new(member: &v1::MemberStatus, current_epoch: Option<&v1::Reign>) -> Self {
         let addresses = member.addresses.clone().unwrap_or_default();
-        let own_epoch = reign
-            .filter(|reign| reign.holder == member.name && member.role() == v1::Role::Primary)
-            .map(|reign| reign.epoch);
+        let own_epoch = current_epoch
+            .filter(|current_epoch| current_epoch.holder == member.name && member.role() == v1::Role::Primary)
+            .map(|current_epoch| current_epoch.epoch);
         Self {
             name: member.name.clone(),
             node_id: member.node_id,
@@ -124,7 +124,7 @@ impl MemberView {
         self.role == role_word(v1::Role::Witness)
     }
 
-    /// Whether this member streams from another cluster, for all.
+    /// Whether this member streams from the upstream cluster on behalf of a standby cluster.
     pub fn is_standby_leader(&self) -> bool {
         self.role == role_word(v1::Role::StandbyLeader)
     }
@@ -136,11 +136,11 @@ impl MemberView {
 
     /// Tags on one line: `nofailover, zone=a`.
     pub fn tags_text(&self) -> String {
-        let words = self.tags.iter().map(|(name, value)| match value.as_str() {
+        let entries = self.tags.iter().map(|(name, value)| match value.as_str() {
             "true" => name.clone(),
             value => format!("{name}={value}"),
         });
-        words.collect::<Vec<_>>().join(", ")
+        entries.collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -167,7 +167,7 @@ impl From<&v1::ReplicationSlot> for SlotView {
     }
 }
 
-/// A member that nothing is entrusted to for a while.
+/// A member's maintenance window.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct MaintenanceView {
@@ -179,25 +179,25 @@ pub struct MaintenanceView {
 }
 
 impl From<&v1::Maintenance> for MaintenanceView {
-    fn from(it: &v1::Maintenance) -> Self {
+    fn from(maintenance: &v1::Maintenance) -> Self {
         Self {
-            member: it.member.clone(),
-            since: crate::time::moment(it.since_unix_ms),
-            until: crate::time::moment(it.until_unix_ms),
-            until_unix_ms: it.until_unix_ms,
-            by: it.by.clone(),
+            member: maintenance.member.clone(),
+            since: crate::time::moment(maintenance.since_unix_ms),
+            until: crate::time::moment(maintenance.until_unix_ms),
+            until_unix_ms: maintenance.until_unix_ms,
+            by: maintenance.by.clone(),
         }
     }
 }
 
-/// What takes effect with the next start of a member's PostgreSQL.
+/// A change that takes effect at the next start of a member's PostgreSQL.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct PendingView {
     pub name: String,
     pub from: String,
     pub to: String,
-    /// The primary has to record it first, when it is restarted in place.
+    /// Whether the primary must record the lower value first, by restarting in place.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
 }
@@ -266,7 +266,7 @@ fn role_word(role: v1::Role) -> &'static str {
     }
 }
 
-/// Tags that are set; what is at its default is no news.
+/// Returns the tags that differ from their defaults.
 fn tags(tags: Option<&v1::Tags>) -> BTreeMap<String, String> {
     let Some(tags) = tags else {
         return BTreeMap::new();

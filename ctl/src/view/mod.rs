@@ -1,5 +1,5 @@
-//! What is shown: plain structs made from a member's answer, so that JSON and YAML have stable names
-//! whatever the wire does. LSNs are text here, as PostgreSQL prints them.
+//! Serializable views of gRPC responses. They keep the JSON and YAML keys stable when the protocol
+//! changes. LSNs are strings in PostgreSQL's notation.
 
 mod backups;
 mod checks;
@@ -22,7 +22,7 @@ pub use status::{
     RuleView, StatusView, VerdictView,
 };
 
-/// Empty text is nothing.
+/// Returns `None` for an empty string.
 pub fn some(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }

@@ -1,11 +1,11 @@
-//! What an operator asked for, now or at a time.
+//! Views of operator requests and scheduled operations.
 
 use cluster_proto::v1;
 use serde::Serialize;
 
 use super::some;
 
-/// What is to be done at a time.
+/// A scheduled switchover or restart.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct ScheduleView {
@@ -23,8 +23,8 @@ pub struct ScheduleView {
 impl From<&v1::Schedule> for ScheduleView {
     fn from(schedule: &v1::Schedule) -> Self {
         let (switchover, restart) = match schedule.work.clone() {
-            Some(v1::schedule::Work::Switchover(it)) => (it, v1::ScheduledRestart::default()),
-            Some(v1::schedule::Work::Restart(it)) => (v1::ScheduledSwitchover::default(), it),
+            Some(v1::schedule::Work::Switchover(details)) => (details, v1::ScheduledRestart::default()),
+            Some(v1::schedule::Work::Restart(details)) => (v1::ScheduledSwitchover::default(), details),
             None => Default::default(),
         };
         Self {
@@ -58,12 +58,12 @@ impl From<&v1::Request> for RequestView {
     fn from(request: &v1::Request) -> Self {
         use v1::request_kind::Kind;
         let (verb, member) = match request.kind.as_ref().and_then(|kind| kind.kind.as_ref()) {
-            Some(Kind::Switchover(it)) => ("switchover", it.to.as_str()),
-            Some(Kind::Failover(it)) => ("failover", it.to.as_str()),
-            Some(Kind::Restart(it)) => ("restart", it.member.as_str()),
+            Some(Kind::Switchover(details)) => ("switchover", details.to.as_str()),
+            Some(Kind::Failover(details)) => ("failover", details.to.as_str()),
+            Some(Kind::Restart(details)) => ("restart", details.member.as_str()),
             Some(Kind::RestartPending(_)) => ("restart --pending", ""),
-            Some(Kind::Reload(it)) => ("reload", it.member.as_str()),
-            Some(Kind::Reinit(it)) => ("reinit", it.member.as_str()),
+            Some(Kind::Reload(details)) => ("reload", details.member.as_str()),
+            Some(Kind::Reinit(details)) => ("reinit", details.member.as_str()),
             None => ("unknown", ""),
         };
         let step = request.step();
@@ -84,7 +84,7 @@ impl From<&v1::Request> for RequestView {
     }
 }
 
-/// The word of a step.
+/// Returns the name of a request step.
 pub fn step_word(step: v1::RequestStep) -> &'static str {
     match step {
         v1::RequestStep::Unspecified => "unknown",

@@ -1,4 +1,4 @@
-//! `GetSettings`, for people and programs.
+//! Views of the cluster settings, from `GetSettings`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::some;
 
-/// `GetSettings`, for people and programs.
+/// The cluster settings.
 #[derive(Clone, Debug, Default, Serialize)]
 #[allow(missing_docs)]
 pub struct SettingsView {
@@ -38,13 +38,13 @@ pub struct SettingsView {
 impl From<&v1::SettingsReply> for SettingsView {
     fn from(reply: &v1::SettingsReply) -> Self {
         let settings = reply.settings.clone().unwrap_or_default();
-        let own = |name: &str| settings.members.get(name).cloned().unwrap_or_default();
-        let members = reply.priorities.iter().map(|one| SyncPriorityView {
-            member: one.member.clone(),
-            priority: one.priority,
-            nosync_set: own(&one.member).nosync,
-            sync_priority_set: own(&one.member).sync_priority,
-            parameters: own(&one.member).parameters.into_iter().collect(),
+        let overrides = |name: &str| settings.members.get(name).cloned().unwrap_or_default();
+        let members = reply.priorities.iter().map(|entry| SyncPriorityView {
+            member: entry.member.clone(),
+            priority: entry.priority,
+            nosync_set: overrides(&entry.member).nosync,
+            sync_priority_set: overrides(&entry.member).sync_priority,
+            parameters: overrides(&entry.member).parameters.into_iter().collect(),
         });
         Self {
             members: members.collect(),
@@ -79,7 +79,7 @@ impl From<&v1::SettingsReply> for SettingsView {
     }
 }
 
-/// A key that has a value, both as `settings set` takes them.
+/// A key and its value, in the syntax of `settings set`.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub struct SettingsRowView {
@@ -98,12 +98,12 @@ pub struct SyncPriorityView {
 }
 
 impl SyncPriorityView {
-    /// What was set at run time, in brackets; empty when nothing was.
+    /// Formats the run-time overrides in brackets, or returns an empty string if there are none.
     pub fn set_text(&self) -> String {
-        let nosync = self.nosync_set.map(|it| format!("nosync={it}"));
+        let nosync = self.nosync_set.map(|value| format!("nosync={value}"));
         let priority = self
             .sync_priority_set
-            .map(|it| format!("sync_priority={it}"));
+            .map(|value| format!("sync_priority={value}"));
         let set: Vec<String> = nosync.into_iter().chain(priority).collect();
         if set.is_empty() {
             String::new()

@@ -1,4 +1,4 @@
-//! `GetStatus`: the cluster as a whole.
+//! Views of the cluster status, from `GetStatus`.
 
 use cluster_proto::v1;
 use serde::Serialize;
@@ -9,9 +9,9 @@ use super::members::{MaintenanceView, MemberView};
 use super::requests::{RequestView, ScheduleView};
 use super::{lsn, some};
 
-/// `GetStatus`, for people and programs.
+/// The cluster status.
 #[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)] // The names are the wire's, and documented there.
+#[allow(missing_docs)] // The fields are documented in the proto file.
 pub struct StatusView {
     pub cluster: String,
     pub cluster_id: String,
@@ -54,13 +54,13 @@ pub struct StatusView {
     pub joiners: Vec<JoinerView>,
     pub standby_cluster: Option<String>,
     pub checks: Vec<CheckView>,
-    /// The member that answered has no quorum.
+    /// Whether the responding member lacks a quorum.
     pub is_stale: bool,
 }
 
 impl From<&v1::Status> for StatusView {
     fn from(status: &v1::Status) -> Self {
-        let reign = status.reign.as_ref();
+        let epoch = status.reign.as_ref();
         Self {
             cluster: status.cluster.clone(),
             cluster_id: status.cluster_id.clone(),
@@ -68,7 +68,7 @@ impl From<&v1::Status> for StatusView {
             system_identifier: (status.system_identifier != 0).then_some(status.system_identifier),
             answered_by: status.answered_by.clone(),
             epoch: status.epoch,
-            reign: reign.map(ReignView::from),
+            reign: epoch.map(ReignView::from),
             primary: some(&status.primary),
             lease_left_ms: status.lease_left_ms,
             lease_ms: status.lease_ms,
@@ -94,7 +94,7 @@ impl From<&v1::Status> for StatusView {
             members: status
                 .members
                 .iter()
-                .map(|member| MemberView::new(member, reign))
+                .map(|member| MemberView::new(member, epoch))
                 .collect(),
             rules: status.rules.iter().map(RuleView::from).collect(),
             candidates: status.candidates.iter().map(CandidateView::from).collect(),
@@ -123,9 +123,9 @@ impl From<&v1::Status> for StatusView {
     }
 }
 
-/// A host that asks to be let in.
+/// A host that is waiting to join.
 #[derive(Clone, Debug, Serialize)]
-#[allow(missing_docs)] // The names are the wire's, and documented there.
+#[allow(missing_docs)] // The fields are documented in the proto file.
 pub struct JoinerView {
     pub name: String,
     pub peer: String,
@@ -145,23 +145,23 @@ impl From<&v1::Joiner> for JoinerView {
 }
 
 impl StatusView {
-    /// The checks that found something broken.
+    /// Returns the checks that failed.
     pub fn failed_checks(&self) -> impl Iterator<Item = &CheckView> {
         self.checks.iter().filter(|check| check.has_failed())
     }
 
-    /// The member of this name.
+    /// Returns the member with this name.
     pub fn member(&self, name: &str) -> Option<&MemberView> {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// In a standby cluster: who streams from the other one, for all.
+    /// Returns the member of a standby cluster that streams from the upstream cluster.
     pub fn standby_leader(&self) -> Option<&MemberView> {
-        self.members.iter().find(|it| it.is_standby_leader())
+        self.members.iter().find(|member| member.is_standby_leader())
     }
 }
 
-/// How commits are confirmed now.
+/// The current state of synchronous replication.
 #[derive(Clone, Debug, Default, Serialize)]
 #[allow(missing_docs)]
 pub struct ConfirmingView {
@@ -179,24 +179,24 @@ pub struct ConfirmingView {
 }
 
 impl From<&v1::Confirming> for ConfirmingView {
-    fn from(found: &v1::Confirming) -> Self {
+    fn from(message: &v1::Confirming) -> Self {
         Self {
-            wanted_k: found.wanted_k,
-            in_force: found.in_force.as_ref().map(RuleView::from),
-            is_proven: found.is_proven,
-            proposed: found.proposed,
-            members: found.members.clone(),
-            is_settling: found.is_settling,
-            writes_wait: found.writes_wait,
-            survivable_standbys: found.survivable_standbys,
-            survivable_with_primary: found.survivable_with_primary,
-            survivable_standbys_text: found.survivable_standbys_text.clone(),
-            survivable_with_primary_text: found.survivable_with_primary_text.clone(),
+            wanted_k: message.wanted_k,
+            in_force: message.in_force.as_ref().map(RuleView::from),
+            is_proven: message.is_proven,
+            proposed: message.proposed,
+            members: message.members.clone(),
+            is_settling: message.is_settling,
+            writes_wait: message.writes_wait,
+            survivable_standbys: message.survivable_standbys,
+            survivable_with_primary: message.survivable_with_primary,
+            survivable_standbys_text: message.survivable_standbys_text.clone(),
+            survivable_with_primary_text: message.survivable_with_primary_text.clone(),
         }
     }
 }
 
-/// Why nobody is promoted.
+/// The reason why a failover is blocked.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct BlockedView {
@@ -207,16 +207,16 @@ pub struct BlockedView {
 }
 
 impl From<&v1::Blocked> for BlockedView {
-    fn from(found: &v1::Blocked) -> Self {
-        let missing = found.missing.iter().map(|one| MissingView {
-            member: one.member.clone(),
-            silent_ms: one.silent_ms,
+    fn from(message: &v1::Blocked) -> Self {
+        let missing = message.missing.iter().map(|entry| MissingView {
+            member: entry.member.clone(),
+            silent_ms: entry.silent_ms,
         });
         Self {
             missing: missing.collect(),
-            at_risk: found.at_risk.clone(),
-            to: some(&found.to),
-            command: some(&found.command),
+            at_risk: message.at_risk.clone(),
+            to: some(&message.to),
+            command: some(&message.command),
         }
     }
 }
@@ -250,17 +250,17 @@ pub struct ReignView {
 }
 
 impl From<&v1::Reign> for ReignView {
-    fn from(reign: &v1::Reign) -> Self {
+    fn from(epoch: &v1::Reign) -> Self {
         Self {
-            epoch: reign.epoch,
-            holder: reign.holder.clone(),
-            phase: reign.phase.clone(),
-            timeline: reign.timeline,
-            start_lsn: lsn(reign.start_lsn),
-            fork_lsn: reign.fork_lsn.map(lsn),
-            is_activated: reign.is_activated,
-            reason: reign.reason.clone(),
-            ended_because: reign.ended_because.clone(),
+            epoch: epoch.epoch,
+            holder: epoch.holder.clone(),
+            phase: epoch.phase.clone(),
+            timeline: epoch.timeline,
+            start_lsn: lsn(epoch.start_lsn),
+            fork_lsn: epoch.fork_lsn.map(lsn),
+            is_activated: epoch.is_activated,
+            reason: epoch.reason.clone(),
+            ended_because: epoch.ended_because.clone(),
         }
     }
 }
@@ -275,12 +275,12 @@ pub struct RuleView {
 }
 
 impl From<&v1::Rule> for RuleView {
-    fn from(rule: &v1::Rule) -> Self {
+    fn from(quorum: &v1::Rule) -> Self {
         Self {
-            id: rule.id,
-            epoch: rule.epoch,
-            k: rule.k,
-            members: rule.members.clone(),
+            id: quorum.id,
+            epoch: quorum.epoch,
+            k: quorum.k,
+            members: quorum.members.clone(),
         }
     }
 }

@@ -1,10 +1,11 @@
-//! A Patroni file as a document from which keys are taken one by one: what nobody took is told at the end.
+//! A Patroni YAML document whose keys are removed as they are converted, so that the remaining ones
+//! can be reported.
 
 use std::collections::BTreeMap;
 
 use serde_yaml_ng::Value;
 
-/// What is left of a document, and where it lies in the whole.
+/// The unconsumed keys of a mapping, and its path within the document.
 #[derive(Clone, Debug, Default)]
 pub struct Source {
     place: String,
@@ -12,29 +13,29 @@ pub struct Source {
 }
 
 impl Source {
-    /// From the text of a YAML file.
+    /// Parses a YAML document.
     ///
     /// # Errors
-    /// It cannot be read, or is no map.
+    /// The text is not valid YAML or not a mapping.
     pub fn read(text: &str) -> Result<Source, String> {
         let value: Value = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
         match value {
             Value::Mapping(_) => Ok(Source::of(String::new(), value)),
-            _ => Err("a map of keys is expected".to_owned()),
+            _ => Err("expected a YAML mapping".to_owned()),
         }
     }
 
-    fn of(place: String, value: Value) -> Source {
+    fn of(path: String, value: Value) -> Source {
         let mut entries = BTreeMap::new();
         if let Value::Mapping(mapping) = value {
             for (key, value) in mapping {
                 entries.insert(text(&key).unwrap_or_default(), value);
             }
         }
-        Source { place, entries }
+        Source { place: path, entries }
     }
 
-    /// Where `key` stands in the whole document.
+    /// Returns the dotted path of `key` within the document.
     pub fn place_of(&self, key: &str) -> String {
         if self.place.is_empty() {
             key.to_owned()
@@ -43,28 +44,28 @@ impl Source {
         }
     }
 
-    /// Takes a map out; an empty one when it is not there.
+    /// Removes and returns a mapping, or an empty one if the key is absent.
     pub fn map(&mut self, key: &str) -> Source {
-        let place = self.place_of(key);
+        let path = self.place_of(key);
         match self.entries.remove(key) {
-            Some(value @ Value::Mapping(_)) => Source::of(place, value),
+            Some(value @ Value::Mapping(_)) => Source::of(path, value),
             Some(other) => {
-                // Not what it should be: it is told with the rest.
+                // Not a mapping: put it back so that it is reported as unconverted.
                 self.entries.insert(key.to_owned(), other);
-                Source::of(place, Value::Null)
+                Source::of(path, Value::Null)
             }
-            None => Source::of(place, Value::Null),
+            None => Source::of(path, Value::Null),
         }
     }
 
-    /// Takes a single value out, as text.
+    /// Removes a scalar and returns it as text.
     pub fn text(&mut self, key: &str) -> Option<String> {
         let found = self.entries.get(key).and_then(text)?;
         self.entries.remove(key);
         Some(found)
     }
 
-    /// Takes a switch out.
+    /// Removes and returns a boolean.
     pub fn switch(&mut self, key: &str) -> Option<bool> {
         let found = match self.entries.get(key)? {
             Value::Bool(value) => Some(*value),
@@ -78,7 +79,7 @@ impl Source {
         Some(found)
     }
 
-    /// Takes a list of texts out; a map with one entry each (as initdb's options are) as `key: value`.
+    /// Removes and returns a list. Mapping items, such as initdb options, become `key: value`.
     pub fn list(&mut self, key: &str) -> Vec<String> {
         let Some(Value::Sequence(list)) = self.entries.get(key) else {
             return Vec::new();
@@ -99,7 +100,7 @@ impl Source {
         found
     }
 
-    /// Takes every single value out.
+    /// Removes and returns all scalars.
     pub fn texts(&mut self) -> Vec<(String, String)> {
         let all = self.entries.iter();
         let found: Vec<(String, String)> = all
@@ -111,7 +112,7 @@ impl Source {
         found
     }
 
-    /// Takes every map out.
+    /// Removes and returns all mappings.
     pub fn maps(&mut self) -> Vec<(String, Source)> {
         let is_map = |(_, value): &(&String, &Value)| matches!(value, Value::Mapping(_));
         let names = self.entries.iter().filter(is_map);
@@ -123,21 +124,21 @@ impl Source {
         maps.collect()
     }
 
-    /// Takes it out whatever it is; whether it was there and said anything.
+    /// Removes a key of any type. Returns whether it had a non-null value.
     pub fn drop(&mut self, key: &str) -> bool {
         !matches!(self.entries.remove(key), None | Some(Value::Null))
     }
 
-    /// The places of what nobody took.
+    /// Returns the paths of the keys that have not been consumed.
     pub fn left(&self) -> Vec<String> {
-        let left = self.entries.iter();
-        left.filter(|(_, value)| !matches!(value, Value::Null))
+        let entries = self.entries.iter();
+        entries.filter(|(_, value)| !matches!(value, Value::Null))
             .map(|(key, _)| self.place_of(key))
             .collect()
     }
 }
 
-/// A single value as PostgreSQL writes it.
+/// Formats a scalar in PostgreSQL's notation.
 fn text(value: &Value) -> Option<String> {
     match value {
         Value::Bool(true) => Some("on".to_owned()),

@@ -18,20 +18,21 @@ use crate::client::Client;
 use crate::exit::{Kind, Stop};
 use crate::places::{Places, Tls, read, read_token};
 
-// The defaults of clusterd.
+// These defaults must match those of clusterd.
 const CONFIG: &str = "/etc/clusterd/clusterd.toml";
 const STATE_DIR: &str = "/var/lib/clusterd";
 const LISTEN: &str = "0.0.0.0:8009";
 
-/// Ways to reach the daemon, to be tried in order. `config` is the path that the operator gave.
+/// Returns clients for the daemon, to be tried in order. `config` is the path given by the
+/// operator.
 pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Client>, Stop> {
     let by_endpoint = || Ok(vec![Client::direct(Places::find(global)?.local(global))]);
     // One endpoint names a member. A list names a cluster, whose first member may be on another host.
     if global.endpoints.len() == 1 {
         return by_endpoint();
     }
-    let named = config.map(Path::to_owned).or_else(config_of_unit);
-    let path = named.as_deref().unwrap_or(Path::new(CONFIG));
+    let explicit_path = config.map(Path::to_owned).or_else(config_of_unit);
+    let path = explicit_path.as_deref().unwrap_or(Path::new(CONFIG));
     let config = DaemonConfig::read(path);
     let state_dir = match &config {
         Ok(config) => config.text(&["state_dir"]),
@@ -55,13 +56,13 @@ pub(super) fn clients(global: &Global, config: Option<&Path>) -> Result<Vec<Clie
 fn config_of_unit() -> Option<PathBuf> {
     let pid: u32 = std::env::var("MAINPID").ok()?.parse().ok()?;
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let mut words = line.split(|byte| *byte == 0);
+    let mut args = line.split(|byte| *byte == 0);
     let path = loop {
-        let word = words.next()?;
-        if word == b"--config" || word == b"-c" {
-            break words.next()?;
+        let arg = args.next()?;
+        if arg == b"--config" || arg == b"-c" {
+            break args.next()?;
         }
-        if let Some(path) = word.strip_prefix(b"--config=") {
+        if let Some(path) = arg.strip_prefix(b"--config=") {
             break path;
         }
     };

@@ -1,4 +1,4 @@
-//! `local`: what concerns the member on this host only. Packages and the systemd units call it.
+//! `local`: commands for the member on this host. Used by packages and the systemd units.
 
 mod daemon;
 
@@ -13,22 +13,22 @@ use crate::confirm;
 use crate::exit::{Kind, Stop};
 use crate::output::{Paint, Report};
 
-/// Besides the hand-over itself: stopping PostgreSQL.
+/// Time allowed for stopping PostgreSQL, in addition to the switchover.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
-/// Runs one of them.
+/// Runs a `local` subcommand.
 ///
 /// # Errors
-/// Not confirmed, refused, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn run(global: &Global, local: &Local) -> Result<(), Stop> {
     let command = &local.command;
-    // Before anything else: a unit that is only restarted must not need a cluster to be told so.
+    // Check this first: restarting the unit must not depend on a reachable cluster.
     if let LocalCommand::Leave(Leave {
         unit: Some(unit), ..
     }) = command
-        && let Some(why) = nothing_to_leave(unit)
+        && let Some(reason) = nothing_to_leave(unit)
     {
-        eprintln!("{why}");
+        eprintln!("{reason}");
         return Ok(());
     }
     let clients = daemon::clients(global, local.config.as_deref())?;
@@ -36,8 +36,8 @@ pub async fn run(global: &Global, local: &Local) -> Result<(), Stop> {
         confirm::possible(global.yes, "local leave")?;
         if !global.yes {
             confirm::ask(
-                "The primary is handed over if it is here, then PostgreSQL of this member stops until \
-                 clusterd is started again.",
+                "If this member is the primary, it switches over first. PostgreSQL then \
+                 stays stopped until clusterd is started again.",
             )?;
         }
     }
@@ -50,16 +50,16 @@ pub async fn run(global: &Global, local: &Local) -> Result<(), Stop> {
         };
         match send(&context, command).await {
             // Nothing was changed, so another address of the same daemon can be tried.
-            Err(stop) if matches!(stop.kind, Kind::Unreachable | Kind::NotAllowed) => {
-                failures.push(stop)
+            Err(error) if matches!(error.kind, Kind::Unreachable | Kind::NotAllowed) => {
+                failures.push(error)
             }
-            ended => return ended,
+            result => return result,
         }
     }
     // A refusal explains more than a closed port does.
     let failure = failures
         .into_iter()
-        .min_by_key(|stop| stop.kind == Kind::Unreachable);
+        .min_by_key(|error| error.kind == Kind::Unreachable);
     Err(failure.unwrap_or_else(|| Stop::new(Kind::Unreachable, "the daemon has no address")))
 }
 
@@ -71,13 +71,13 @@ async fn send(context: &Context, command: &LocalCommand) -> Result<(), Stop> {
             let message = v1::SetLogLevelRequest {
                 level: args.level.clone(),
             };
-            let answer = context
+            let response = context
                 .client
                 .change(None, message, |mut admin, request| async move {
                     admin.set_log_level(request).await
                 })
                 .await?;
-            context.write(&Report::single("text", &answer.text))
+            context.write(&Report::single("text", &response.text))
         }
     }
 }
@@ -87,7 +87,7 @@ async fn leave(context: &Context, args: &Leave) -> Result<(), Stop> {
         by: by(args.reason.as_deref()),
         wait_ms: u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX),
     };
-    let answer = context
+    let response = context
         .client
         .change(
             Some(args.timeout + STOP_MARGIN),
@@ -95,28 +95,28 @@ async fn leave(context: &Context, args: &Leave) -> Result<(), Stop> {
             |mut admin, request| async move { admin.local_leave(request).await },
         )
         .await?;
-    context.write(&Report::single("text", &answer.text))
+    context.write(&Report::single("text", &response.text))
 }
 
 async fn may_restart(context: &Context) -> Result<(), Stop> {
-    let answer = context
+    let response = context
         .client
         .read(
             |mut admin| async move { admin.local_may_restart(v1::LocalMayRestartRequest {}).await },
         )
         .await?;
-    if !answer.may {
-        return Err(Stop::new(Kind::Refused, answer.text));
+    if !response.may {
+        return Err(Stop::new(Kind::Refused, response.text));
     }
-    context.write(&Report::single("text", &answer.text))
+    context.write(&Report::single("text", &response.text))
 }
 
-/// Why a unit that stops has nothing to hand over, if so.
+/// Returns the reason why the stopping unit needs no switchover, if there is one.
 fn nothing_to_leave(unit: &str) -> Option<String> {
-    // systemd runs ExecStop after a crash as well, then without MAINPID.
+    // systemd also runs ExecStop after a crash, but without MAINPID.
     if std::env::var_os("MAINPID").is_none() {
         return Some(format!(
-            "{unit}: the daemon is already gone, nothing to hand over"
+            "{unit}: the daemon has already exited; skipping the switchover"
         ));
     }
     let jobs = std::process::Command::new("systemctl")
@@ -124,15 +124,15 @@ fn nothing_to_leave(unit: &str) -> Option<String> {
         .output()
         .ok()?;
     is_restart(&String::from_utf8_lossy(&jobs.stdout), unit)
-        .then(|| format!("{unit} is only being restarted, nothing to hand over"))
+        .then(|| format!("{unit} is restarting; skipping the switchover"))
 }
 
 /// Whether the unit's pending job is a restart. A line is `JOB UNIT TYPE STATE`.
 fn is_restart(jobs: &str, unit: &str) -> bool {
     jobs.lines().any(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        words.get(1) == Some(&unit)
-            && words
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        fields.get(1) == Some(&unit)
+            && fields
                 .get(2)
                 .is_some_and(|kind| matches!(*kind, "restart" | "try-restart" | "start"))
     })

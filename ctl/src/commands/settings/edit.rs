@@ -1,5 +1,5 @@
-//! `settings edit` and `settings apply`: the document as a whole, in an editor or from a file. What is not in it gets its
-//! default.
+//! `settings edit` and `settings apply`: replaces all settings from an editor or a file. Omitted
+//! settings are reset to their defaults.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -12,10 +12,11 @@ use crate::ask::by;
 use crate::confirm;
 use crate::exit::{Kind, Stop};
 
-/// Opened in the editor until it will do or is given up.
+/// Opens the settings in an editor until they are accepted or the operator cancels.
 ///
 /// # Errors
-/// No editor, not confirmed, refused, unreachable, or unknown.
+/// The editor fails, the operator declines, or the request is refused, reaches no member or times
+/// out.
 pub async fn edit(context: &Context, change: &Change) -> Result<(), Stop> {
     confirm::possible(false, "settings edit")?;
     let reply = super::settings(context).await?;
@@ -41,26 +42,26 @@ pub async fn edit(context: &Context, change: &Change) -> Result<(), Stop> {
         )
         .await
         {
-            Err(stop) if stop.kind == Kind::Refused => {
-                confirm::ask(&format!("{}\nBack to the editor.", stop.text))?;
+            Err(error) if error.kind == Kind::Refused => {
+                confirm::ask(&format!("{}\nThe editor will be reopened.", error.text))?;
             }
-            done => return done,
+            result => return result,
         }
     }
 }
 
-/// From a file, or from stdin when it is called `-`.
+/// Applies the settings in a file, or in stdin if the file name is `-`.
 ///
 /// # Errors
-/// It cannot be read, is refused, nobody can be reached, or the ending is unknown.
+/// The file cannot be read, or the request is refused, reaches no member or times out.
 pub async fn apply(context: &Context, args: &ApplySettings) -> Result<(), Stop> {
     let read = match args.file.as_os_str() == "-" {
         true => std::io::read_to_string(std::io::stdin()),
         false => std::fs::read_to_string(&args.file),
     };
     let text = read.map_err(|error| {
-        let place = args.file.display();
-        Stop::new(Kind::Usage, format!("{place} could not be read: {error}"))
+        let path = args.file.display();
+        Stop::new(Kind::Usage, format!("could not read {path}: {error}"))
     })?;
     replace(context, "settings apply", &args.change, &text, None).await
 }
@@ -88,29 +89,29 @@ async fn replace(
 fn open(path: &std::path::Path) -> Result<(), Stop> {
     let chosen = ["VISUAL", "EDITOR"]
         .iter()
-        .find_map(|name| std::env::var(name).ok().filter(|it| !it.trim().is_empty()));
+        .find_map(|name| std::env::var(name).ok().filter(|value| !value.trim().is_empty()));
     let editor = chosen.unwrap_or_else(|| "vi".to_owned());
-    let mut words = editor.split_whitespace();
-    let program = words.next().unwrap_or("vi");
-    let status = Command::new(program).args(words).arg(path).status();
+    let mut arguments = editor.split_whitespace();
+    let program = arguments.next().unwrap_or("vi");
+    let status = Command::new(program).args(arguments).arg(path).status();
     match status {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(Stop::new(
             Kind::Usage,
-            format!("the editor `{editor}` ended with {status}; nothing was asked"),
+            format!("editor `{editor}` failed ({status}); nothing was changed"),
         )),
         Err(error) => Err(Stop::new(
             Kind::Usage,
-            format!("the editor `{editor}` could not be started ({error}); set EDITOR"),
+            format!("could not start editor `{editor}` ({error}); set EDITOR"),
         )),
     }
 }
 
-/// The document to edit.
+/// Returns the document to edit.
 pub fn text(reply: &v1::SettingsReply) -> String {
     let mut text = format!(
-        "# Settings of the cluster, revision {}. One KEY = VALUE a line; a line that is taken out gets its\n\
-         # default. Keys: clusterctl settings set --help\n",
+        "# Cluster settings, revision {}. One KEY = VALUE per line. Deleting a line resets \
+         the setting to\n# its default. List of keys: clusterctl settings set --help\n",
         reply.revision
     );
     for row in &reply.rows {
@@ -119,10 +120,10 @@ pub fn text(reply: &v1::SettingsReply) -> String {
     text
 }
 
-/// The assignments of an edited document.
+/// Parses an edited document into assignments.
 ///
 /// # Errors
-/// Every line that is none.
+/// Returns one message for each malformed line.
 pub fn assignments(text: &str) -> Result<Vec<v1::Assignment>, Vec<String>> {
     let (mut found, mut problems) = (Vec::new(), Vec::new());
     for (number, line) in text.lines().enumerate() {
@@ -130,7 +131,7 @@ pub fn assignments(text: &str) -> Result<Vec<v1::Assignment>, Vec<String>> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        // Also as `settings show -o tsv` writes it.
+        // Skip the header row of `settings show -o tsv`.
         if line == "key\tvalue" {
             continue;
         }
@@ -140,10 +141,10 @@ pub fn assignments(text: &str) -> Result<Vec<v1::Assignment>, Vec<String>> {
             continue;
         };
         let (key, value) = (key.trim(), value.trim().to_owned());
-        let of_member = key
+        let member_key = key
             .strip_prefix("members.")
             .and_then(|rest| rest.split_once('.'));
-        let (member, key) = of_member.unwrap_or(("", key));
+        let (member, key) = member_key.unwrap_or(("", key));
         found.push(v1::Assignment {
             key: key.to_owned(),
             value,

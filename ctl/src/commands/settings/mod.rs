@@ -1,4 +1,4 @@
-//! `settings`: what the whole cluster shares, how it is changed, and who changed it.
+//! `settings`: shows and changes the cluster-wide settings.
 
 pub mod edit;
 pub mod revisions;
@@ -15,10 +15,10 @@ use crate::exit::{Kind, Stop};
 use crate::output::{Align, Paint, Report, table};
 use crate::view::SettingsView;
 
-/// Runs one of them.
+/// Runs a `settings` subcommand.
 ///
 /// # Errors
-/// It was not done; why, and the exit code.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn run(context: &Context, command: &SettingsCommand) -> Result<(), Stop> {
     match command {
         SettingsCommand::Show => {
@@ -39,10 +39,10 @@ pub async fn run(context: &Context, command: &SettingsCommand) -> Result<(), Sto
     }
 }
 
-/// What is set now.
+/// Fetches the current settings.
 ///
 /// # Errors
-/// Nobody answers.
+/// No member responds.
 pub async fn settings(context: &Context) -> Result<v1::SettingsReply, Stop> {
     context
         .client
@@ -50,7 +50,7 @@ pub async fn settings(context: &Context) -> Result<v1::SettingsReply, Stop> {
         .await
 }
 
-/// The table.
+/// Renders the settings as a table.
 pub fn render(settings: &SettingsView, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = settings
         .rows
@@ -60,14 +60,14 @@ pub fn render(settings: &SettingsView, paint: Paint) -> Report {
     let columns = [("Key", Align::Left), ("Value", Align::Left)];
     let mut human = table("", &columns, &cells, paint);
     for member in &settings.members {
-        let own = member.set_text();
+        let overrides = member.set_text();
         let text = match member.priority {
-            0 => "never confirms commits".to_owned(),
-            priority => format!("confirms commits with priority {priority}"),
+            0 => "never a synchronous standby".to_owned(),
+            priority => format!("synchronous priority {priority}"),
         };
-        let _ = writeln!(human, "{:<12} {text}{own}", member.member);
+        let _ = writeln!(human, "{:<12} {text}{overrides}", member.member);
     }
-    // The document and nothing else: `settings apply` reads it.
+    // TSV contains only the settings, so that `settings apply` can read it back.
     let mut rows = vec![vec!["key".to_owned(), "value".to_owned()]];
     rows.extend(cells);
     Report {
@@ -77,13 +77,13 @@ pub fn render(settings: &SettingsView, paint: Paint) -> Report {
     }
 }
 
-/// `KEY=VALUE`, each taken apart.
+/// Parses the `KEY=VALUE` arguments.
 ///
 /// # Errors
-/// One is not of that form.
+/// An argument is not of that form.
 pub fn assignments(args: &SetSettings) -> Result<Vec<v1::Assignment>, Stop> {
     let mut found = Vec::new();
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     for text in &args.assignments {
         match text.split_once('=') {
             Some((key, value)) if !key.is_empty() => found.push(v1::Assignment {
@@ -91,13 +91,13 @@ pub fn assignments(args: &SetSettings) -> Result<Vec<v1::Assignment>, Stop> {
                 value: value.to_owned(),
                 member: args.member.clone().unwrap_or_default(),
             }),
-            Some(_) | None => wrong.push(format!("`{text}` is not KEY=VALUE")),
+            Some(_) | None => errors.push(format!("`{text}` is not KEY=VALUE")),
         }
     }
-    if wrong.is_empty() {
+    if errors.is_empty() {
         Ok(found)
     } else {
-        Err(Stop::new(Kind::Usage, wrong.join("; ")))
+        Err(Stop::new(Kind::Usage, errors.join("; ")))
     }
 }
 
@@ -112,30 +112,31 @@ async fn set(context: &Context, args: &SetSettings) -> Result<(), Stop> {
     change(context, message, "settings set").await
 }
 
-/// Asks first when commits would be confirmed by fewer, or two clusters might take writes, and tells what was changed.
+/// Applies a change and prints the result. Prompts first if the change reduces durability or could
+/// let two clusters accept writes.
 ///
 /// # Errors
-/// It was not done; why, and the exit code.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn change(
     context: &Context,
     message: v1::ChangeSettingsRequest,
     verb: &str,
 ) -> Result<(), Stop> {
     if !message.dry_run && !context.global.yes {
-        let rehearsal = v1::ChangeSettingsRequest {
+        let dry_run_request = v1::ChangeSettingsRequest {
             dry_run: true,
             ..message.clone()
         };
-        let would = send(context, rehearsal).await?;
-        if !would.lowers.is_empty() {
-            let verb = format!("{verb}, when less is safe by it,");
+        let preview = send(context, dry_run_request).await?;
+        if !preview.lowers.is_empty() {
+            let verb = format!("{verb} reduces safety and");
             confirm::possible(false, &verb)?;
-            confirm::ask(&would.lowers.join("\n"))?;
+            confirm::ask(&preview.lowers.join("\n"))?;
         }
     }
     let is_dry_run = message.dry_run;
-    let done = send(context, message).await?;
-    context.write(&changed(&done, is_dry_run))
+    let reply = send(context, message).await?;
+    context.write(&changed(&reply, is_dry_run))
 }
 
 async fn send(
@@ -150,31 +151,31 @@ async fn send(
         .await
 }
 
-/// What was changed, or would be.
-pub fn changed(done: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
-    let head = match (done.changes.is_empty(), is_dry_run) {
-        (true, _) => "It is so already.",
+/// Renders what was, or would be, changed.
+pub fn changed(reply: &v1::ChangeSettingsReply, is_dry_run: bool) -> Report {
+    let head = match (reply.changes.is_empty(), is_dry_run) {
+        (true, _) => "The settings already have these values.",
         (false, true) => "Would change:",
         (false, false) => "Changed:",
     };
     let mut human = format!("{head}\n");
-    for change in &done.changes {
+    for change in &reply.changes {
         let _ = writeln!(human, "  {change}");
     }
-    let lowers = done.lowers.iter().map(|text| format!("LOWERS {text}"));
-    for note in lowers.chain(done.notes.iter().cloned()) {
+    let warnings = reply.lowers.iter().map(|text| format!("WARNING: {text}"));
+    for note in warnings.chain(reply.notes.iter().cloned()) {
         let _ = writeln!(human, "  - {note}");
     }
     if is_dry_run {
         human.push_str("Nothing was changed.\n");
     }
     let mut rows = vec![vec!["change".to_owned()]];
-    rows.extend(done.changes.iter().map(|change| vec![change.clone()]));
+    rows.extend(reply.changes.iter().map(|change| vec![change.clone()]));
     let data = serde_json::json!({
         "dry_run": is_dry_run,
-        "changes": done.changes,
-        "lowers": done.lowers,
-        "notes": done.notes,
+        "changes": reply.changes,
+        "lowers": reply.lowers,
+        "notes": reply.notes,
     });
     Report { human, data, rows }
 }

@@ -1,4 +1,4 @@
-//! Earlier settings: who changed what, how two of them differ, and the way back.
+//! `settings history`, `settings diff` and `settings rollback`.
 
 use std::collections::BTreeMap;
 
@@ -20,16 +20,16 @@ struct RevisionView {
     changes: Vec<String>,
 }
 
-/// Who changed what, when and why, oldest first.
+/// Renders the revisions, oldest first.
 pub fn history(reply: &v1::SettingsReply, paint: Paint) -> Report {
     let all: Vec<RevisionView> = reply
         .revisions
         .iter()
-        .map(|it| RevisionView {
-            revision: it.revision,
-            at: (it.at_unix_ms > 0).then(|| moment(it.at_unix_ms)),
-            by: it.by.clone(),
-            changes: it.changes.clone(),
+        .map(|entry| RevisionView {
+            revision: entry.revision,
+            at: (entry.at_unix_ms > 0).then(|| moment(entry.at_unix_ms)),
+            by: entry.by.clone(),
+            changes: entry.changes.clone(),
         })
         .collect();
     let columns = [
@@ -40,17 +40,17 @@ pub fn history(reply: &v1::SettingsReply, paint: Paint) -> Report {
     ];
     let cells: Vec<Vec<String>> = all
         .iter()
-        .map(|it| {
+        .map(|entry| {
             vec![
-                it.revision.to_string(),
-                it.at.clone().unwrap_or_default(),
-                it.by.clone(),
-                it.changes.join(", "),
+                entry.revision.to_string(),
+                entry.at.clone().unwrap_or_default(),
+                entry.by.clone(),
+                entry.changes.join(", "),
             ]
         })
         .collect();
     let human = if all.is_empty() {
-        "They are as the cluster was formed with.\n".to_owned()
+        "The settings have not changed since the cluster was formed.\n".to_owned()
     } else {
         table("", &columns, &cells, paint)
     };
@@ -63,14 +63,14 @@ pub fn history(reply: &v1::SettingsReply, paint: Paint) -> Report {
     }
 }
 
-/// What differs between two revisions; without a second one, between the first and what is in force.
+/// Compares two revisions, or one revision with the current settings.
 ///
 /// # Errors
-/// One of them is not kept.
+/// A revision is not retained.
 pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, Stop> {
     let rows_of = |revision: u64| -> Result<BTreeMap<&str, &str>, Stop> {
-        let mut kept = reply.revisions.iter();
-        match kept.find(|it| it.revision == revision) {
+        let mut retained = reply.revisions.iter();
+        match retained.find(|entry| entry.revision == revision) {
             Some(found) => Ok(map(&found.rows)),
             None => Err(Stop::new(Kind::Usage, not_kept(reply, revision))),
         }
@@ -96,11 +96,11 @@ pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, Stop> {
         if let Some(after) = after {
             human += &format!("+ {key} = {after}\n");
         }
-        let text = |value: Option<&&str>| value.map_or_else(String::new, |it| (*it).to_owned());
+        let text = |value: Option<&&str>| value.map_or_else(String::new, |entry| (*entry).to_owned());
         rows.push(vec![key.to_owned(), text(before), text(after)]);
     }
     if human.is_empty() {
-        human = "They are the same.\n".to_owned();
+        human = "No differences.\n".to_owned();
     }
     let data = rows[1..]
         .iter()
@@ -116,22 +116,22 @@ fn map(rows: &[v1::SettingsRow]) -> BTreeMap<&str, &str> {
 }
 
 fn not_kept(reply: &v1::SettingsReply, revision: u64) -> String {
-    let kept: Vec<String> = reply
+    let retained: Vec<String> = reply
         .revisions
         .iter()
-        .map(|it| it.revision.to_string())
+        .map(|entry| entry.revision.to_string())
         .collect();
-    if kept.is_empty() {
-        format!("revision {revision} is not kept: nothing was changed at run time so far")
+    if retained.is_empty() {
+        format!("revision {revision} is not available: the settings have never been changed")
     } else {
-        format!("revision {revision} is not kept ({})", kept.join(", "))
+        format!("revision {revision} is not available (retained revisions: {})", retained.join(", "))
     }
 }
 
-/// Back to an earlier revision; it becomes the newest.
+/// Restores an earlier revision as a new revision.
 ///
 /// # Errors
-/// Not confirmed, refused, unreachable, or unknown.
+/// The operator declines, or the request is refused, fails, reaches no member or times out.
 pub async fn rollback(context: &Context, args: &Rollback) -> Result<(), Stop> {
     let message = v1::ChangeSettingsRequest {
         by: by(args.change.reason.as_deref()),

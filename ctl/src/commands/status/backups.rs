@@ -1,4 +1,4 @@
-//! How far the archive is, and what schedules have done.
+//! The archive, scheduled job and recovery objective lines of `status`.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use crate::view::StatusView;
 use super::Screen;
 
 impl Screen {
-    /// Up to when everything is in the repository, and what keeps it from being there.
+    /// Shows how far WAL has been archived, and any archiving failure.
     pub(super) fn archive(&mut self, status: &StatusView, now: u64) {
         let primary = status.members.iter().find(|member| member.is_primary());
         let Some(archive) = primary.and_then(|member| member.archive.as_ref()) else {
@@ -18,47 +18,47 @@ impl Screen {
         let age = |at: u64| length(now.saturating_sub(at));
         let mut text = match archive.recoverable_unix_ms {
             Some(at) => format!(
-                "every commit until {} ({} ago) is in the repository",
+                "all commits up to {} ({} ago) are archived",
                 moment(at),
                 age(at)
             ),
-            None => "nothing of this primary is known to be in the repository yet".to_owned(),
+            None => "no WAL from this primary is known to be archived yet".to_owned(),
         };
-        if let Some(why) = &archive.failure {
+        if let Some(error) = &archive.failure {
             let since = archive.failing_since_unix_ms.map(age);
             let _ = write!(
                 text,
-                "; FAILS for {}, {} files wait: {why}",
+                "; FAILING for {}, {} files waiting: {error}",
                 since.unwrap_or_default(),
                 archive.waiting
             );
             text = self.paint.bad(&text);
         } else if archive.waiting > 1 {
-            let _ = write!(text, "; {} files wait", archive.waiting);
+            let _ = write!(text, "; {} files waiting", archive.waiting);
         }
         self.line("Archive", &text);
     }
 
-    /// What schedules ask for, and how the newest of each stands; what is promised.
+    /// Shows the scheduled jobs and the recovery objectives.
     pub(super) fn backups(&mut self, status: &StatusView, now: u64) {
         if let Some(audit) = &status.audit {
             let (is_good, text) = dr::restorable(audit, now);
-            // `dr status` says when all is well.
+            // Show only problems here; `dr status` also shows a clean audit.
             if !is_good {
                 self.line("Restorable", &self.paint.bad(&text));
             }
         }
-        for (name, found) in dr::schedules(status) {
-            let (is_good, text) = dr::newest(name, found, now);
+        for (name, job) in dr::schedules(status) {
+            let (is_good, text) = dr::newest(name, job, now);
             let text = match is_good {
                 true => text,
                 false => self.paint.bad(&text),
             };
             self.line(name, &text);
         }
-        if status.objectives.iter().any(|it| it.limit_ms.is_some()) {
-            let (is_kept, text) = dr::sentence(&status.objectives, now);
-            let text = match is_kept {
+        if status.objectives.iter().any(|objective| objective.limit_ms.is_some()) {
+            let (is_met, text) = dr::sentence(&status.objectives, now);
+            let text = match is_met {
                 true => text,
                 false => self.paint.bad(&text),
             };

@@ -1,4 +1,4 @@
-//! Who confirms commits, and what may be missing.
+//! The synchronous replication and data loss sections of `status`.
 
 use std::fmt::Write as _;
 
@@ -8,70 +8,71 @@ use crate::view::StatusView;
 use super::Screen;
 
 impl Screen {
-    /// Who must confirm commits, who does, and what may be lost now.
+    /// Shows the required and current synchronous standbys, and which failures are tolerated.
     pub(super) fn durability(&mut self, status: &StatusView) {
-        let found = &status.confirming;
-        let rule = found.in_force.as_ref();
+        let sync = &status.confirming;
+        let quorum = sync.in_force.as_ref();
         let lag = bytes(status.maximum_lag_on_failover_bytes);
         let mode = status.mode.as_str();
-        let who = |members: &[String]| match members {
-            [] => "nobody".to_owned(),
+        let names = |members: &[String]| match members {
+            [] => "none".to_owned(),
             members => members.join(", "),
         };
-        let mut text = match rule {
-            Some(rule) if rule.k == 0 && mode != "async" => self.paint.warn(&format!(
-                "{mode}, but NOBODY confirms now: no standby is left, and only the primary itself \
-                 could be promoted"
+        let mut text = match quorum {
+            Some(quorum) if quorum.k == 0 && mode != "async" => self.paint.warn(&format!(
+                "{mode}, but NO synchronous standby is left; only the primary itself could \
+                 be promoted"
             )),
-            Some(rule) if rule.k > 0 => {
-                let verb = if found.members.len() > 1 {
-                    "confirm"
+            Some(quorum) if quorum.k > 0 => {
+                let verb = if sync.members.len() > 1 {
+                    "acknowledge"
                 } else {
-                    "confirms"
+                    "acknowledges"
                 };
                 let text = format!(
-                    "{mode}: a commit needs {} of {}; {} {verb}",
-                    rule.k,
-                    who(&rule.members),
-                    who(&found.members)
+                    "{mode}: commits wait for {} of {}; {} {verb}",
+                    quorum.k,
+                    names(&quorum.members),
+                    names(&sync.members)
                 );
-                if found.writes_wait {
-                    self.paint.bad(&format!("{text}: WRITES WAIT"))
+                if sync.writes_wait {
+                    self.paint.bad(&format!("{text}: WRITES ARE BLOCKED"))
                 } else {
                     text
                 }
             }
             Some(_) | None if mode == "async" => format!(
-                "async: commits wait for nobody; an automatic failover may lose up to {lag}"
+                "async: commits do not wait for standbys; an automatic failover may lose up \
+                 to {lag}"
             ),
-            Some(_) | None => format!("{mode}: there is no primary, so nobody confirms"),
+            Some(_) | None => format!("{mode}: no primary, so no synchronous standbys"),
         };
-        if rule.is_some_and(|rule| rule.k < found.wanted_k && rule.k > 0) {
-            let _ = write!(text, "; {} are wanted", found.wanted_k);
+        if quorum.is_some_and(|quorum| quorum.k < sync.wanted_k && quorum.k > 0) {
+            let _ = write!(text, "; {} configured", sync.wanted_k);
         }
         self.line("Durability", &text);
-        let rules = status.rules.iter().map(|rule| {
-            let is_it = found.in_force.as_ref().map(|it| it.id) == Some(rule.id);
-            let stands = match (is_it, found.is_proven, found.proposed == Some(rule.id)) {
-                (true, true, _) => "; proven in force",
-                (true, false, _) => "; in force",
+        let quorums = status.rules.iter().map(|quorum| {
+            let is_in_effect = sync.in_force.as_ref().map(|current| current.id) == Some(quorum.id);
+            let state = match (is_in_effect, sync.is_proven, sync.proposed == Some(quorum.id)) {
+                (true, true, _) => "; verified in effect",
+                (true, false, _) => "; in effect",
                 (false, _, true) => "; proposed",
                 (false, _, false) => "",
             };
-            let asks = match rule.k {
-                0 => "nobody has to confirm".to_owned(),
-                k => format!("{k} of {}", who(&rule.members)),
+            let requirement = match quorum.k {
+                0 => "no acknowledgement required".to_owned(),
+                k => format!("ANY {k} of {}", names(&quorum.members)),
             };
-            format!("{} of epoch {} ({asks}{stands})", rule.id, rule.epoch)
+            format!("{} in epoch {} ({requirement}{state})", quorum.id, quorum.epoch)
         });
-        let rules: Vec<String> = rules.collect();
-        if !rules.is_empty() {
-            self.line("Live rules", &rules.join("; "));
+        let quorums: Vec<String> = quorums.collect();
+        if !quorums.is_empty() {
+            self.line("Sync quorum", &quorums.join("; "));
         }
-        if rule.is_some() && !found.survivable_standbys_text.is_empty() {
-            self.line("Losses now", &found.survivable_standbys_text);
-            let text = &found.survivable_with_primary_text;
-            let text = match found.survivable_with_primary {
+        if quorum.is_some() && !sync.survivable_standbys_text.is_empty() {
+            self.line("Failures", &sync.survivable_standbys_text);
+            let text = &sync.survivable_with_primary_text;
+            let text = match sync.survivable_with_primary {
                 Some(_) => text.clone(),
                 None => self.paint.warn(text),
             };
@@ -79,29 +80,29 @@ impl Screen {
         }
     }
 
-    /// Which members are missing, what may be lost without them, and how to go on all the same.
+    /// Shows the missing members that block a failover, the data at risk, and how to override.
     pub(super) fn blocked(&mut self, status: &StatusView) {
         let Some(blocked) = &status.blocked else {
             return;
         };
-        self.heading("Nobody is promoted: an acknowledged write may be missing");
+        self.heading("Failover is blocked: an acknowledged write could be lost");
         for missing in &blocked.missing {
-            let silent = match missing.silent_ms {
-                Some(ms) => format!("not heard for {}", length(ms)),
-                None => "not heard since the Raft leader leads".to_owned(),
+            let last_seen = match missing.silent_ms {
+                Some(ms) => format!("unreachable for {}", length(ms)),
+                None => "not seen since the current Raft leader was elected".to_owned(),
             };
-            let line = self.paint.bad(&format!("{:<12} {silent}", missing.member));
+            let line = self.paint.bad(&format!("{:<12} {last_seen}", missing.member));
             self.item(&line);
         }
-        self.item("It goes on by itself as soon as enough of them are back.");
+        self.item("Failover continues automatically once enough of these members are back.");
         self.item(&format!("At risk without them: {}", blocked.at_risk));
         match &blocked.command {
             Some(command) => self.item(&format!("To accept that loss: {command}")),
-            None => self.item("Nobody that is heard could be promoted instead."),
+            None => self.item("No reachable member can be promoted instead."),
         }
     }
 
-    /// Commits that nobody confirms although the mode says so.
+    /// Shows commits that bypass the synchronous replication that the mode requires.
     pub(super) fn unconfirmed(&mut self, status: &StatusView) {
         let mut lines = Vec::new();
         for member in &status.members {
@@ -109,14 +110,15 @@ impl Screen {
             lines.extend(overrides.map(|line| format!("{:<12} {line}", member.name)));
             if member.cancelled_waits > 0 {
                 lines.push(format!(
-                    "{:<12} {} waits for a confirmation were cancelled since its daemon started",
+                    "{:<12} {} synchronous replication waits were cancelled since its daemon \
+                     started",
                     member.name, member.cancelled_waits
                 ));
             }
             if member.strangers_ended > 0 {
                 lines.push(format!(
-                    "{:<12} {} connections confirmed commits under a name that was not theirs; they \
-                     were ended",
+                    "{:<12} {} connections acknowledged commits under a member's name and \
+                     were terminated",
                     member.name, member.strangers_ended
                 ));
             }
@@ -124,7 +126,7 @@ impl Screen {
         if lines.is_empty() {
             return;
         }
-        self.heading("Commits that are not confirmed as the mode promises");
+        self.heading("Commits that bypass synchronous replication");
         for line in lines {
             let line = self.paint.warn(&line);
             self.item(&line);

@@ -1,5 +1,5 @@
-//! `status`: one screen for a bad night. Who is primary and why, how much may still fail, who could
-//! take over, what is under way, what this host did not grant.
+//! `status`: shows cluster health on one screen: the primary, fault tolerance, failover candidates,
+//! requests in progress and missing host capabilities.
 
 mod backups;
 mod durability;
@@ -16,13 +16,13 @@ use crate::output::{Paint, Report};
 use crate::time::{length, moment, now_unix_ms};
 use crate::view::{JoinerView, StatusView};
 
-/// How many ended requests are shown.
+/// Number of finished requests to show.
 const ENDED_SHOWN: usize = 3;
 
-/// Asks a member and renders its answer.
+/// Fetches and renders the status.
 ///
 /// # Errors
-/// Nobody answered.
+/// No member responds.
 pub async fn report(context: &Context) -> Result<Report, Stop> {
     let status = context.status().await?;
     let history = context
@@ -33,7 +33,7 @@ pub async fn report(context: &Context) -> Result<Report, Stop> {
                 .await
         })
         .await
-        // The time of the last promotion is nice to have; the rest must not wait for it.
+        // The time of the last promotion is optional, so ignore a failure to fetch it.
         .unwrap_or_default();
     let since = history
         .entries
@@ -46,7 +46,8 @@ pub async fn report(context: &Context) -> Result<Report, Stop> {
     Ok(render(&status, since, now_unix_ms(), context.paint))
 }
 
-/// The screen. `since`: when the present primary began; `now`: this host's wall clock.
+/// Renders the status. `since` is when the current primary was promoted and `now` is this host's
+/// wall clock, both in Unix milliseconds.
 pub fn render(status: &StatusView, since: Option<u64>, now: u64, paint: Paint) -> Report {
     let mut screen = Screen {
         text: String::new(),
@@ -72,7 +73,7 @@ pub fn render(status: &StatusView, since: Option<u64>, now: u64, paint: Paint) -
     }
 }
 
-/// The plain values, one a line; lists are for JSON and YAML.
+/// Returns the scalar values as TSV rows. Lists and objects appear only in JSON and YAML.
 fn rows(data: &serde_json::Value) -> Vec<Vec<String>> {
     let mut rows = vec![vec!["key".to_owned(), "value".to_owned()]];
     for (key, value) in data.as_object().into_iter().flatten() {
@@ -109,12 +110,12 @@ impl Screen {
 
     fn head(&mut self, status: &StatusView, since: Option<u64>, now: u64) {
         let title = match (status.cluster.as_str(), status.system_identifier) {
-            ("", _) => "No cluster yet: the group has not formed".to_owned(),
+            ("", _) => "The cluster has not formed yet".to_owned(),
             (name, Some(identifier)) => format!("Cluster {name} ({identifier})"),
             (name, None) => format!("Cluster {name}, no data yet"),
         };
         let title = self.paint.heading(&title);
-        let _ = writeln!(self.text, "{title}, as {} sees it\n", status.answered_by);
+        let _ = writeln!(self.text, "{title}, as reported by {}\n", status.answered_by);
         if status.is_stale {
             let text = format!(
                 "{} cannot reach a quorum; this view may be out of date",
@@ -130,8 +131,8 @@ impl Screen {
             let text = self.paint.warn(&text);
             self.line("PAUSED", &text);
         }
-        for it in &status.maintenance {
-            let text = format!("of {} until {}, by {}", it.member, it.until, it.by);
+        for maintenance in &status.maintenance {
+            let text = format!("{} until {}, by {}", maintenance.member, maintenance.until, maintenance.by);
             let text = self.paint.warn(&text);
             self.line("Maintenance", &text);
         }
@@ -139,25 +140,25 @@ impl Screen {
             let text = format!("{} at {}, by {}", schedule.what, schedule.due, schedule.by);
             self.line("Scheduled", &text);
         }
-        if let Some(reign) = &status.reign {
-            let stands = match (reign.phase.as_str(), reign.is_activated) {
-                ("granted", true) => "open to clients",
-                ("granted", false) => "not open to clients yet",
+        if let Some(epoch) = &status.reign {
+            let state = match (epoch.phase.as_str(), epoch.is_activated) {
+                ("granted", true) => "accepting connections",
+                ("granted", false) => "not accepting connections yet",
                 (phase, _) => phase,
             };
             let mut text = format!(
-                "{}, timeline {}, {stands}; granted because: {}",
-                reign.epoch, reign.timeline, reign.reason
+                "{}, timeline {}, {state}; promotion reason: {}",
+                epoch.epoch, epoch.timeline, epoch.reason
             );
-            if let Some(why) = &reign.ended_because {
-                let _ = write!(text, "; ended because: {why}");
+            if let Some(reason) = &epoch.ended_because {
+                let _ = write!(text, "; end reason: {reason}");
             }
             self.line("Epoch", &text);
         }
         let lease = match status.lease_left_ms {
             Some(left) => {
                 let fence = status.fence_in_ms.map_or_else(String::new, |left| {
-                    format!("; without a renewal fenced in {}", length(left))
+                    format!("; fenced in {} unless renewed", length(left))
                 });
                 format!(
                     "{} of {} left (preset {}){fence}",
@@ -167,7 +168,7 @@ impl Screen {
                 )
             }
             None => format!(
-                "nobody holds it (preset {}, {})",
+                "not held (preset {}, {})",
                 status.preset,
                 length(status.lease_ms)
             ),
@@ -180,11 +181,11 @@ impl Screen {
         self.archive(status, now);
         self.backups(status, now);
         self.slots(status);
-        let leader = status.raft_leader.as_deref().unwrap_or("none known");
+        let leader = status.raft_leader.as_deref().unwrap_or("unknown");
         self.line(
             "Raft",
             &format!(
-                "leader {leader}, term {}, {} of {} voters heard",
+                "leader {leader}, term {}, {} of {} voters reachable",
                 status.term, status.voters_up, status.voters_total
             ),
         );
@@ -197,32 +198,33 @@ impl Screen {
         };
         self.line("Tolerance", &tolerance);
         if let Some(took) = status.last_failover_ms {
-            self.line("Last change", &format!("took {}", length(took)));
+            self.line("Last change", &format!("of primary took {}", length(took)));
         }
     }
 
     fn primary(&self, status: &StatusView, since: Option<u64>, now: u64) -> String {
         if let Some(remote) = &status.standby_cluster {
-            let text = format!("none here: a standby cluster of {remote}");
+            let text = format!("none: this is a standby cluster of {remote}");
             return match status.standby_leader() {
-                Some(leader) => format!("{text}; {} streams from there", leader.name),
+                Some(leader) => format!("{text}; standby leader is {}", leader.name),
                 None => self
                     .paint
-                    .bad(&format!("{text}; nobody streams from there")),
+                    .bad(&format!("{text}; no member is streaming from it")),
             };
         }
         let Some(name) = &status.primary else {
-            let holder = status.reign.as_ref().map(|reign| reign.holder.as_str());
+            let holder = status.reign.as_ref().map(|epoch| epoch.holder.as_str());
             let text = match (holder, &status.initializer) {
                 (Some(holder), _) if status.is_stale => {
                     format!(
-                        "UNKNOWN; none unless other members have a quorum (the last one was {holder})"
+                        "UNKNOWN; none unless other members have a quorum (last primary: \
+                         {holder})"
                     )
                 }
                 (Some(holder), _) => {
-                    format!("NONE; writes are stopped (the last one was {holder})")
+                    format!("NONE; writes are unavailable (last primary: {holder})")
                 }
-                (None, Some(maker)) => format!("none yet; {maker} makes the first data directory"),
+                (None, Some(initializer)) => format!("none yet; {initializer} is bootstrapping the cluster"),
                 (None, None) => "none yet".to_owned(),
             };
             return self.paint.bad(&text);
@@ -257,7 +259,7 @@ impl Screen {
         if status.verdicts.is_empty() {
             return;
         }
-        self.heading("Why (last word of each rule)");
+        self.heading("Latest decisions");
         for verdict in &status.verdicts {
             let age = length(verdict.age_ms);
             self.item(&format!(
@@ -268,29 +270,29 @@ impl Screen {
     }
 
     fn requests(&mut self, status: &StatusView) {
-        let (open, ended): (Vec<_>, Vec<_>) =
+        let (open, finished): (Vec<_>, Vec<_>) =
             status.requests.iter().partition(|request| request.is_open);
         if !open.is_empty() {
-            self.heading("Under way");
+            self.heading("Requests in progress");
         }
         for request in open {
             let member = request.member.as_deref().unwrap_or("the best standby");
             self.item(&format!(
-                "{} {} {member}: {} (asked {} by {})",
+                "{} {} {member}: {} (requested {} by {})",
                 request.id, request.verb, request.step, request.at, request.by
             ));
         }
-        if !ended.is_empty() {
-            self.heading("Lately asked");
+        if !finished.is_empty() {
+            self.heading("Recent requests");
         }
-        for request in ended.into_iter().take(ENDED_SHOWN) {
+        for request in finished.into_iter().take(ENDED_SHOWN) {
             let member = request.member.as_deref().unwrap_or("-");
             let step = match request.step.as_str() {
                 "failed" => self.paint.warn("failed"),
                 step => step.to_owned(),
             };
             self.item(&format!(
-                "{} {member} {step}: {} (asked {} by {})",
+                "{} {member} {step}: {} (requested {} by {})",
                 request.verb, request.text, request.at, request.by
             ));
         }
@@ -300,7 +302,7 @@ impl Screen {
         if status.joiners.is_empty() {
             return;
         }
-        self.heading("Ask to be let in");
+        self.heading("Hosts waiting to join");
         for joiner in &status.joiners {
             let JoinerView {
                 name,
@@ -308,13 +310,13 @@ impl Screen {
                 is_witness,
                 is_member,
             } = joiner;
-            let (verb, why) = match (is_member, is_witness) {
-                (true, _) => ("replace", "a member whose disk is empty"),
+            let (verb, reason) = match (is_member, is_witness) {
+                (true, _) => ("replace", "a member with an empty disk"),
                 (false, true) => ("add", "a witness"),
                 (false, false) => ("add", "a new host"),
             };
             self.item(&format!(
-                "{name} at {peer}, {why}: clusterctl members {verb} {name}"
+                "{name} at {peer}, {reason}: clusterctl members {verb} {name}"
             ));
         }
     }
@@ -323,7 +325,7 @@ impl Screen {
         if status.not_granted.is_empty() {
             return;
         }
-        self.heading(&format!("The host of {} did not grant", status.answered_by));
+        self.heading(&format!("Capabilities not available on the host of {}", status.answered_by));
         for line in &status.not_granted {
             self.item(line);
         }

@@ -1,4 +1,5 @@
-//! Replication slots: where the consumers of permanent ones could go on, and who keeps much WAL for nobody.
+//! The replication slot lines of `status`: where permanent slots are usable, and inactive slots
+//! that retain much WAL.
 
 use std::collections::BTreeMap;
 
@@ -7,37 +8,37 @@ use crate::view::StatusView;
 
 use super::Screen;
 
-/// WAL kept for somebody who is not there is told from here on. Unit: bytes. Judgement: a quarter of
-/// what a slot may keep unless `max_slot_wal_keep_size` says otherwise.
+/// An inactive slot is reported once it retains this many bytes of WAL: a quarter of clusterd's
+/// default `max_slot_wal_keep_size`.
 const MUCH: u64 = 1 << 30;
 
 impl Screen {
     pub(super) fn slots(&mut self, status: &StatusView) {
         let mut permanent: BTreeMap<&str, (Vec<&str>, Vec<String>)> = BTreeMap::new();
         for member in &status.members {
-            for slot in member.slots.iter().filter(|it| it.is_permanent) {
-                let (good, bad) = permanent.entry(&slot.name).or_default();
+            for slot in member.slots.iter().filter(|slot| slot.is_permanent) {
+                let (usable, unusable) = permanent.entry(&slot.name).or_default();
                 match &slot.trouble {
-                    None => good.push(&member.name),
-                    Some(why) => bad.push(format!("{}: {why}", member.name)),
+                    None => usable.push(&member.name),
+                    Some(problem) => unusable.push(format!("{}: {problem}", member.name)),
                 }
             }
         }
-        for (name, (good, bad)) in permanent {
-            let mut text = match good[..] {
-                [] => format!("{name}: on no member"),
-                _ => format!("{name}: on {}", good.join(", ")),
+        for (name, (usable, unusable)) in permanent {
+            let mut text = match usable[..] {
+                [] => format!("{name}: not usable on any member"),
+                _ => format!("{name}: on {}", usable.join(", ")),
             };
-            if !bad.is_empty() {
-                text = self.paint.warn(&format!("{text}; {}", bad.join("; ")));
+            if !unusable.is_empty() {
+                text = self.paint.warn(&format!("{text}; {}", unusable.join("; ")));
             }
             self.line("Slot", &text);
         }
-        for member in status.members.iter().filter(|it| it.is_primary()) {
-            let idle = member.slots.iter().filter(|it| !it.is_active);
-            for slot in idle.filter(|it| it.kept_bytes >= MUCH) {
-                let kept = bytes(slot.kept_bytes);
-                let text = format!("{} keeps {kept} of WAL, and nobody uses it", slot.name);
+        for member in status.members.iter().filter(|member| member.is_primary()) {
+            let idle = member.slots.iter().filter(|slot| !slot.is_active);
+            for slot in idle.filter(|slot| slot.kept_bytes >= MUCH) {
+                let retained = bytes(slot.kept_bytes);
+                let text = format!("{} is inactive and retains {retained} of WAL", slot.name);
                 let text = self.paint.warn(&text);
                 self.line("Slot", &text);
             }

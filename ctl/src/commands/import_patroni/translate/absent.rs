@@ -1,11 +1,11 @@
-//! What has no place here: because other parts do it, or because it is not there.
+//! Patroni settings that are unnecessary or have no direct equivalent.
 
 use crate::commands::import_patroni::source::Source;
 
 use super::Translated;
 
 impl Translated {
-    /// What other parts of ours do, or what only an outside store needed.
+    /// Discards settings for built-in behavior and for the external DCS.
     pub(super) fn not_needed(
         &mut self,
         file: &mut Source,
@@ -55,11 +55,11 @@ impl Translated {
             dynamic.drop(key);
         }
         if dynamic.switch("pause") == Some(true) {
-            self.leave("pause", "the new cluster begins unpaused");
+            self.leave("pause", "the new cluster starts unpaused");
         }
     }
 
-    /// Options of pg_basebackup, a list of words and of pairs, or a map.
+    /// Converts `pg_basebackup` options, given as a list of flags and pairs or as a mapping.
     fn basebackup(&mut self, source: &mut Source) {
         const SAME: [&str; 5] = [
             "checkpoint",
@@ -68,7 +68,7 @@ impl Translated {
             "no-estimate-size",
             "no-verify-checksums",
         ];
-        let place = source.place_of("basebackup");
+        let path = source.place_of("basebackup");
         let mut written = source.list("basebackup");
         let pairs = source.map("basebackup").texts().into_iter();
         written.extend(pairs.map(|(name, value)| format!("{name}: {value}")));
@@ -92,7 +92,7 @@ impl Translated {
                 (name, _) => {
                     let text =
                         format!("{name}: see postgres.clone_options, clone_compression, wal_dir");
-                    self.leave(&place, text);
+                    self.leave(&path, text);
                 }
             }
         }
@@ -101,7 +101,7 @@ impl Translated {
         }
     }
 
-    /// What we do not have.
+    /// Reports settings that have no direct equivalent.
     pub(super) fn not_there(
         &mut self,
         postgresql: &mut Source,
@@ -109,66 +109,68 @@ impl Translated {
         dynamic: &mut Source,
         bootstrap: &mut Source,
     ) {
-        let not_yet = "is not there yet";
+        let not_yet = "is not supported yet";
         for source in [postgresql, shared] {
             self.basebackup(source);
             if let Some(name) = source.text("krbsrvname") {
                 self.put("postgres.conninfo", "krbsrvname", name);
             }
-            for (key, what) in [
-                ("callbacks", "programs go into [callbacks]: docs/guides/hooks.md"),
+            for (key, advice) in [
+                ("callbacks", "configure them in [callbacks]; see docs/guides/hooks.md"),
                 (
                     "create_replica_methods",
-                    "one program goes into postgres.clone_command, with postgres.clone_methods",
+                    "configure one command in postgres.clone_command and list it in \
+                     postgres.clone_methods",
                 ),
                 (
                     "custom_conf",
-                    "the configuration is clusterd's: parameters go into [postgres.parameters]",
+                    "clusterd manages the configuration; put parameters in \
+                     [postgres.parameters]",
                 ),
                 (
                     "config_dir",
-                    "the configuration is clusterd's, below state_dir",
+                    "clusterd manages the configuration, under state_dir",
                 ),
                 (
                     "recovery_conf",
-                    "recovery is clusterd's; backups are in [backup]",
+                    "clusterd manages recovery; configure backups in [backup]",
                 ),
-                ("pre_promote", "it goes into [callbacks]: docs/guides/hooks.md"),
-                ("before_stop", "it goes into [callbacks]: docs/guides/hooks.md"),
+                ("pre_promote", "configure it in [callbacks]; see docs/guides/hooks.md"),
+                ("before_stop", "configure it in [callbacks]; see docs/guides/hooks.md"),
                 ("proxy_address", not_yet),
                 (
                     "bin_name",
-                    "programs have their own names, in postgres.bin_dir",
+                    "the binaries in postgres.bin_dir must have their standard names",
                 ),
             ] {
                 if source.drop(key) {
-                    let place = source.place_of(key);
-                    self.leave(&place, what);
+                    let path = source.place_of(key);
+                    self.leave(&path, advice);
                 }
             }
         }
-        for (key, what) in [
+        for (key, advice) in [
             (
                 "ignore_slots",
-                "slots that clusterd did not make are left alone",
+                "not needed: clusterd ignores slots that it did not create",
             ),
             (
                 "standby_cluster",
-                "a standby cluster begins with empty hosts: settings.standby_cluster",
+                "a standby cluster must start from empty hosts; see settings.standby_cluster",
             ),
         ] {
             if dynamic.drop(key) {
-                self.leave(key, what);
+                self.leave(key, advice);
             }
         }
-        for (key, what) in [
-            ("method", "only for a new cluster; yours has data"),
-            ("post_bootstrap", "only for a new cluster; yours has data"),
-            ("post_init", "only for a new cluster; yours has data"),
-            ("users", "only for a new cluster; yours has data"),
+        for (key, advice) in [
+            ("method", "applies only to a new cluster; this one already has data"),
+            ("post_bootstrap", "applies only to a new cluster; this one already has data"),
+            ("post_init", "applies only to a new cluster; this one already has data"),
+            ("users", "applies only to a new cluster; this one already has data"),
         ] {
             if bootstrap.drop(key) {
-                self.leave(&format!("bootstrap.{key}"), what);
+                self.leave(&format!("bootstrap.{key}"), advice);
             }
         }
     }

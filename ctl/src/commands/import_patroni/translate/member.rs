@@ -1,4 +1,4 @@
-//! What is about one member: its name and addresses, tags, log and watchdog.
+//! Converts per-member settings: name, addresses, tags, logging and watchdog.
 
 use cluster_core::model::address::Address;
 use toml::{Table, Value};
@@ -13,23 +13,24 @@ impl Translated {
             Some(scope) => {
                 let name = our_name(&scope);
                 if name != scope {
-                    self.leave("scope", format!("`{scope}` is no name here: `{name}`"));
+                    self.leave("scope", format!("`{scope}` is not a valid cluster name; using `{name}`"));
                 }
                 self.put("", "cluster", name);
             }
             None => self.problem("scope: missing".to_owned()),
         }
         let name = file.text("name").unwrap_or_default();
-        let own = our_name(&name);
-        if own != name {
-            self.leave("name", format!("`{name}` is no name here: `{own}`"));
+        let normalized = our_name(&name);
+        if normalized != name {
+            self.leave("name", format!("`{name}` is not a valid member name; using `{normalized}`"));
         }
-        if !members.iter().any(|member| member.name.as_str() == own) {
+        if !members.iter().any(|member| member.name.as_str() == normalized) {
             self.problem(format!(
-                "name: `{own}` is not among --members (every member, this one included)"
+                "name: `{normalized}` is not listed in --members (list every member, including this \
+                 one)"
             ));
         }
-        self.put("", "name", own);
+        self.put("", "name", normalized);
         let list = members.iter().map(|member| {
             let mut entry = Table::new();
             entry.insert("name".into(), member.name.to_string().into());
@@ -47,7 +48,7 @@ impl Translated {
         let file = |name: &str| format!("{FOLDER}/{name}");
         self.put("security", "cluster_secret_file", file("cluster-secret"));
         self.put("security", "admin_token_file", file("admin-token"));
-        // As the units in the package have it.
+        // Match the packaged systemd units.
         self.put("guard", "started_by", "service");
         self.put("guard", "socket", "/run/clusterd/guard.sock");
     }
@@ -72,7 +73,7 @@ impl Translated {
             self.put("postgres", "listen", hosts);
             match port.parse::<i64>() {
                 Ok(port) => self.put("postgres", "port", port),
-                Err(_) => self.problem(format!("postgresql.listen: `{port}` is no port")),
+                Err(_) => self.problem(format!("postgresql.listen: `{port}` is not a valid port")),
             }
         }
         let files = ["certfile", "keyfile", "cafile"].map(|key| restapi.text(key));
@@ -85,8 +86,8 @@ impl Translated {
             [None, None, None] => {}
             _ => self.leave(
                 "restapi.certfile",
-                "TLS needs certificate, key and authority, and is for members and clusterctl as well: \
-                 security.tls_cert, tls_key, tls_ca",
+                "TLS requires a certificate, a key and a CA, and also applies to members and \
+                 clusterctl; set security.tls_cert, tls_key and tls_ca",
             ),
         }
         match restapi.text("verify_client").as_deref() {
@@ -104,21 +105,24 @@ impl Translated {
             }
         }
         if restapi.drop("ciphers") {
-            let why = "only TLS 1.2 and 1.3 with forward secrecy are spoken, and there is nothing to choose";
-            self.leave("restapi.ciphers", why);
+            let advice = "ciphers are not configurable: only TLS 1.2 and 1.3 with forward secrecy are \
+             supported";
+            self.leave("restapi.ciphers", advice);
         }
         if restapi.drop("keyfile_password") {
-            let why = "the key is read as it is: take its password away (openssl pkey) and keep it mode 0600";
-            self.leave("restapi.keyfile_password", why);
+            let advice = "the password is not imported; decrypt the key (openssl pkey) and keep it at \
+             mode 0600";
+            self.leave("restapi.keyfile_password", advice);
         }
         if restapi.drop("authentication") {
             self.leave(
                 "restapi.authentication",
-                "a token takes its place: security.admin_token_file; scripts send `Authorization: Bearer TOKEN`",
+                "replaced by the admin token (security.admin_token_file); scripts must send \
+                 `Authorization: Bearer TOKEN`",
             );
         }
-        for place in restapi.left() {
-            self.leave(&place, "has no counterpart");
+        for path in restapi.left() {
+            self.leave(&path, "has no equivalent");
         }
         file.drop("ctl");
     }
@@ -132,7 +136,7 @@ impl Translated {
         let (networks, names): (Vec<String>, Vec<String>) = all.into_iter().partition(is_network);
         if !names.is_empty() {
             let text = format!(
-                "{}: security.write_allowlist has addresses and networks, no names",
+                "{}: security.write_allowlist accepts addresses and networks, not host names",
                 names.join(", ")
             );
             self.leave("restapi.allowlist", text);
@@ -142,8 +146,9 @@ impl Translated {
             self.put("security", "write_allowlist", networks);
         }
         if restapi.switch("allowlist_include_members") == Some(true) {
-            let why = "members need no entry among themselves; add their addresses where clusterctl runs on them";
-            self.leave("restapi.allowlist_include_members", why);
+            let advice = "traffic between members needs no entry; add their addresses if you run \
+             clusterctl on them";
+            self.leave("restapi.allowlist_include_members", advice);
         }
     }
 
@@ -160,7 +165,7 @@ impl Translated {
             }
         }
         for name in ["failover_priority", "sync_priority"] {
-            if let Some(value) = tags.text(name).and_then(|it| it.parse::<i64>().ok()) {
+            if let Some(value) = tags.text(name).and_then(|text| text.parse::<i64>().ok()) {
                 self.put("tags", name, value);
             }
         }
@@ -170,42 +175,42 @@ impl Translated {
         for (name, value) in tags.texts() {
             self.put("tags.custom", &name, value);
         }
-        for place in tags.left() {
-            self.leave(&place, "is not a single value");
+        for path in tags.left() {
+            self.leave(&path, "is not a scalar value");
         }
     }
 
     pub(super) fn log(&mut self, log: &mut Source) {
         if let Some(level) = log.text("level") {
-            let ours = match level.to_ascii_uppercase().as_str() {
+            let mapped = match level.to_ascii_uppercase().as_str() {
                 "DEBUG" => "debug",
                 "WARNING" => "warn",
                 "ERROR" | "CRITICAL" => "error",
                 _ => "info",
             };
-            self.put("log", "level", ours);
+            self.put("log", "level", mapped);
         }
-        if log.text("type").is_some_and(|it| it == "json") {
+        if log.text("type").is_some_and(|text| text == "json") {
             self.put("log", "format", "json");
         }
         if let Some(directory) = log.text("dir") {
             self.put("log", "directory", directory);
-            let files = log.text("file_num").and_then(|it| it.parse::<i64>().ok());
+            let files = log.text("file_num").and_then(|text| text.parse::<i64>().ok());
             if let Some(files) = files.filter(|files| *files > 0) {
                 self.put("log", "keep", files);
             }
             if log.drop("file_size") {
-                let why = "a file is a day's, however large: log.keep says how many stay";
-                self.leave("log.file_size", why);
+                let advice = "log files are rotated daily, not by size; log.keep sets how many are kept";
+                self.leave("log.file_size", advice);
             }
         }
         for (name, value) in log.map("static_fields").texts() {
             self.put("log.fields", &name, value);
         }
-        for place in log.left() {
+        for path in log.left() {
             self.leave(
-                &place,
-                "lines have one form, as text or JSON, and go to stderr as well",
+                &path,
+                "the log format is fixed (text or JSON), and logs always go to stderr as well",
             );
         }
     }
@@ -217,14 +222,15 @@ impl Translated {
             let device = device.unwrap_or_else(|| "/dev/watchdog".to_owned());
             self.leave(
                 "watchdog",
-                format!("clusterd-guard stops PostgreSQL without one; if you want it as well: guard.watchdog = \"{device}\""),
+                format!("clusterd-guard stops PostgreSQL without a watchdog; to use one as well, set \
+                 guard.watchdog = \"{device}\""),
             );
         }
         watchdog.drop("safety_margin");
     }
 }
 
-/// A name as we have them: lower case, digits and hyphens, a letter first.
+/// Converts `name` to a valid name: lower-case letters, digits and hyphens, starting with a letter.
 pub fn our_name(name: &str) -> String {
     let plain: String = name
         .to_ascii_lowercase()
@@ -232,8 +238,8 @@ pub fn our_name(name: &str) -> String {
         .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
         .collect();
     let plain = plain.trim_matches('-');
-    let begins_well = plain.starts_with(|c: char| c.is_ascii_lowercase());
-    let name = if begins_well {
+    let starts_with_letter = plain.starts_with(|c: char| c.is_ascii_lowercase());
+    let name = if starts_with_letter {
         plain.to_owned()
     } else {
         format!("m-{plain}")
@@ -241,7 +247,8 @@ pub fn our_name(name: &str) -> String {
     name.chars().take(31).collect()
 }
 
-/// Anything else, such as `*:8008`, is kept for `clusterd --check-config` to report.
+/// Adds the default port. An unparsable address, such as `*:8008`, is kept for `clusterd
+/// --check-config` to report.
 fn with_port(text: &str, port: u16) -> String {
     Address::with_default_port(text, port)
         .map_or_else(|_| text.to_owned(), |address| address.to_string())

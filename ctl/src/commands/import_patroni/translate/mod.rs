@@ -1,5 +1,5 @@
-//! From Patroni's words to ours. What cannot be carried over is told with what to do about it; nothing is
-//! dropped in silence.
+//! Converts Patroni settings to clusterd settings. Those that cannot be converted are reported with
+//! advice.
 
 mod absent;
 mod member;
@@ -15,92 +15,92 @@ use super::source::Source;
 
 pub use member::our_name;
 
-/// What came of it.
+/// The result of a conversion.
 #[derive(Clone, Debug, Default)]
 pub struct Translated {
-    /// `clusterd.toml`.
+    /// The contents of `clusterd.toml`.
     pub config: Table,
-    /// Secrets, by the name of the file that the config looks for below `/etc/clusterd`.
+    /// Secrets, keyed by the name of the file that the configuration expects in `/etc/clusterd`.
     pub secrets: BTreeMap<String, String>,
-    /// To be run once the cluster has formed.
+    /// Commands to run after the cluster has formed.
     pub commands: Vec<String>,
-    /// What is not carried over: the place, and what to do.
+    /// Unconverted settings: key path and advice.
     pub left: Vec<(String, String)>,
-    /// What will not do at all.
+    /// Errors that prevent the import.
     pub problems: Vec<String>,
 }
 
-/// Where the files lie on the host.
+/// The configuration directory on the target host.
 pub const FOLDER: &str = "/etc/clusterd";
 
-/// One member of the cluster to be: its name and where its gRPC listens.
+/// A member of the new cluster, from `--members`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name.
+    /// The member name.
     pub name: MemberName,
-    /// `host:port`.
+    /// The gRPC address, as `host:port`.
     pub peer: String,
-    /// It only votes.
+    /// Whether the member is a witness.
     pub is_witness: bool,
 }
 
-/// Translates one member's file. `dynamic` is what `patronictl show-config` prints; without it, what the
-/// cluster was bootstrapped with.
+/// Converts one member's file. `dynamic` is the output of `patronictl show-config` and defaults to
+/// `bootstrap.dcs`.
 pub fn translate(mut file: Source, dynamic: Option<Source>, members: &[Listed]) -> Translated {
-    let mut it = Translated::default();
-    it.names(&mut file, members);
+    let mut result = Translated::default();
+    result.names(&mut file, members);
     let mut bootstrap = file.map("bootstrap");
     let dcs = bootstrap.map("dcs");
     let mut dynamic = dynamic.unwrap_or(dcs);
     let mut postgresql = file.map("postgresql");
     let mut shared = dynamic.map("postgresql");
-    it.listeners(&mut file, &mut postgresql);
-    it.postgres(&mut postgresql);
-    it.hba(&mut postgresql, &mut shared, &mut bootstrap);
-    it.parameters(&mut postgresql, &mut shared);
-    it.initdb(&mut bootstrap);
-    it.settings(&mut dynamic);
-    it.tags(&mut file.map("tags"));
-    it.log(&mut file.map("log"));
-    it.watchdog(&mut file.map("watchdog"));
-    it.access(&mut postgresql, &mut shared);
-    it.slots(&mut dynamic);
-    it.not_needed(&mut file, &mut postgresql, &mut shared, &mut dynamic);
-    it.not_there(&mut postgresql, &mut shared, &mut dynamic, &mut bootstrap);
+    result.listeners(&mut file, &mut postgresql);
+    result.postgres(&mut postgresql);
+    result.hba(&mut postgresql, &mut shared, &mut bootstrap);
+    result.parameters(&mut postgresql, &mut shared);
+    result.initdb(&mut bootstrap);
+    result.settings(&mut dynamic);
+    result.tags(&mut file.map("tags"));
+    result.log(&mut file.map("log"));
+    result.watchdog(&mut file.map("watchdog"));
+    result.access(&mut postgresql, &mut shared);
+    result.slots(&mut dynamic);
+    result.not_needed(&mut file, &mut postgresql, &mut shared, &mut dynamic);
+    result.not_there(&mut postgresql, &mut shared, &mut dynamic, &mut bootstrap);
     for rest in [&file, &bootstrap, &postgresql, &dynamic, &shared] {
-        for place in rest.left() {
-            it.leave(
-                &place,
-                "not known here: look whether anything depends on it",
+        for path in rest.left() {
+            result.leave(
+                &path,
+                "unknown setting; check whether anything depends on it",
             );
         }
     }
-    it
+    result
 }
 
 impl Translated {
     fn put(&mut self, table: &str, key: &str, value: impl Into<Value>) {
-        let mut place = &mut self.config;
+        let mut current = &mut self.config;
         for name in table.split('.').filter(|name| !name.is_empty()) {
-            let next = place.entry(name).or_insert_with(|| Table::new().into());
+            let next = current.entry(name).or_insert_with(|| Table::new().into());
             match next {
-                Value::Table(next) => place = next,
+                Value::Table(next) => current = next,
                 _ => return,
             }
         }
-        place.insert(key.to_owned(), value.into());
+        current.insert(key.to_owned(), value.into());
     }
 
     fn get(&self, table: &str, key: &str) -> Option<&Value> {
-        let mut place = &self.config;
+        let mut current = &self.config;
         for name in table.split('.') {
-            place = place.get(name)?.as_table()?;
+            current = current.get(name)?.as_table()?;
         }
-        place.get(key)
+        current.get(key)
     }
 
-    fn leave(&mut self, place: &str, what: impl Into<String>) {
-        self.left.push((place.to_owned(), what.into()));
+    fn leave(&mut self, path: &str, advice: impl Into<String>) {
+        self.left.push((path.to_owned(), advice.into()));
     }
 
     fn problem(&mut self, text: String) {
@@ -116,7 +116,7 @@ impl Translated {
             self.put("settings", "maximum_lag_on_failover", value);
         }
         let count = dynamic.text("synchronous_node_count");
-        let k = count.and_then(|it| it.parse::<i64>().ok()).unwrap_or(1);
+        let k = count.and_then(|text| text.parse::<i64>().ok()).unwrap_or(1);
         let is_strict = dynamic.switch("synchronous_mode_strict") == Some(true);
         let mode = dynamic.text("synchronous_mode").unwrap_or_default();
         match mode.to_ascii_lowercase().as_str() {
@@ -133,8 +133,8 @@ impl Translated {
                 self.put("settings", "mode", "async");
                 self.leave(
                     "synchronous_mode",
-                    "is off, so commits wait for nobody here either and a failover may lose the last of \
-                     them; `clusterctl settings set mode=sync` ends that",
+                    "is off, so replication stays asynchronous and a failover may lose the \
+                     latest commits; to prevent that, run `clusterctl settings set mode=sync`",
                 );
             }
         }
@@ -142,7 +142,8 @@ impl Translated {
             if let Some(value) = dynamic.text(key) {
                 self.leave(
                     key,
-                    format!("{value}: times come as a whole, preset `lan` (a lease of 3 s) unless set otherwise"),
+                    format!("{value}: timeouts are set together by a preset; the default is `lan` (3 \
+                     s lease)"),
                 );
             }
         }

@@ -1,4 +1,4 @@
-//! What is about PostgreSQL: places, roles, `pg_hba.conf`, parameters.
+//! Converts PostgreSQL settings: directories, roles, `pg_hba.conf` and parameters.
 
 use cluster_core::model::parameters;
 use toml::Value;
@@ -9,11 +9,11 @@ use super::{FOLDER, Translated};
 
 impl Translated {
     pub(super) fn postgres(&mut self, postgresql: &mut Source) {
-        for (theirs, ours) in [("data_dir", "data_dir"), ("bin_dir", "bin_dir")] {
-            match postgresql.text(theirs) {
-                Some(value) => self.put("postgres", ours, value),
+        for (patroni_key, clusterd_key) in [("data_dir", "data_dir"), ("bin_dir", "bin_dir")] {
+            match postgresql.text(patroni_key) {
+                Some(value) => self.put("postgres", clusterd_key, value),
                 None => self.problem(format!(
-                    "postgresql.{theirs}: missing, and there is no default here"
+                    "postgresql.{patroni_key}: missing, and clusterd has no default"
                 )),
             }
         }
@@ -23,36 +23,37 @@ impl Translated {
             ("replication", "replication_user", "replication-password"),
             ("rewind", "rewind_user", "rewind-password"),
         ] {
-            let mut found = roles.map(role);
-            if let Some(name) = found.text("username") {
+            let mut credentials = roles.map(role);
+            if let Some(name) = credentials.text("username") {
                 self.put("postgres", user, name);
             }
-            if let Some(password) = found.text("password") {
+            if let Some(password) = credentials.text("password") {
                 let key = format!("{}_file", file.replace('-', "_"));
                 self.put("postgres", &key, format!("{FOLDER}/{file}"));
                 self.secrets.insert(file.to_owned(), password);
             } else if role != "superuser" {
                 self.problem(format!(
-                    "postgresql.authentication.{role}.password: missing; members need one over TCP. Write \
-                     one into a copy of this file, the same for every host, and import that: clusterd gives it to \
-                     the role, which it makes if it is not there (postgres.{}_file)",
+                    "postgresql.authentication.{role}.password: missing; members need it to \
+                     connect over TCP. Add a password, the same on every host, to a copy of \
+                     this file and import the copy. clusterd sets it on the role and creates \
+                     the role if necessary (postgres.{}_file)",
                     file.replace('-', "_")
                 ));
             }
-            for (theirs, ours) in [
+            for (patroni_key, clusterd_key) in [
                 ("sslmode", "sslmode"),
                 ("sslcert", "ssl_cert"),
                 ("sslkey", "ssl_key"),
                 ("sslrootcert", "ssl_ca"),
             ] {
-                if let Some(value) = found.text(theirs)
+                if let Some(value) = credentials.text(patroni_key)
                     && role == "replication"
                 {
-                    self.put("postgres", ours, value);
+                    self.put("postgres", clusterd_key, value);
                 }
             }
-            for place in found.left() {
-                self.leave(&place, "has no counterpart");
+            for path in credentials.left() {
+                self.leave(&path, "has no equivalent");
             }
         }
     }
@@ -75,100 +76,102 @@ impl Translated {
         let replication = self.get("postgres", "replication_user");
         let replication = replication.and_then(Value::as_str).unwrap_or("replicator");
         let is_members = |line: &String| {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            let has = |place: usize, wanted: &[&str]| {
-                let list = words.get(place).copied().unwrap_or_default();
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let has = |index: usize, wanted: &[&str]| {
+                let list = fields.get(index).copied().unwrap_or_default();
                 list.split(',')
-                    .all(|it| wanted.contains(&it.trim_matches('"')))
+                    .all(|entry| wanted.contains(&entry.trim_matches('"')))
             };
             has(1, &["replication"]) && has(2, &["all", replication])
         };
-        let (theirs, ours): (Vec<String>, Vec<String>) = lines.into_iter().partition(is_members);
-        for line in theirs {
-            let text = format!("`{line}`: clusterd lets its members in by itself");
+        let (member_lines, client_lines): (Vec<String>, Vec<String>) = lines.into_iter().partition(is_members);
+        for line in member_lines {
+            let text = format!("`{line}`: not needed, clusterd adds the entries for its members");
             self.leave("postgresql.pg_hba", text);
         }
-        let ours: Vec<Value> = ours.into_iter().map(Value::from).collect();
-        self.put("postgres", "hba", ours);
+        let client_lines: Vec<Value> = client_lines.into_iter().map(Value::from).collect();
+        self.put("postgres", "hba", client_lines);
     }
 
-    /// Where local clients look for the server: it stays there.
-    fn socket(&mut self, own: &mut Source, all: &mut Source) {
+    /// Keeps the Unix socket where local clients expect it.
+    fn socket(&mut self, local: &mut Source, cluster_wide: &mut Source) {
         const NAME: &str = "unix_socket_directories";
-        let place = own.place_of(NAME);
-        let (own, all) = (own.text(NAME), all.text(NAME));
-        let Some(list) = own.or(all) else {
+        let path = local.place_of(NAME);
+        let (local, cluster_wide) = (local.text(NAME), cluster_wide.text(NAME));
+        let Some(list) = local.or(cluster_wide) else {
             self.leave(
-                &place,
-                "is not set, so the socket is where PostgreSQL was built to have it (Debian: \
-                 /var/run/postgresql). Clusterd's is below its state_dir: set postgres.socket_dir if local \
-                 clients come over it",
+                &path,
+                "is not set, so the socket is in PostgreSQL's built-in directory (Debian: \
+                 /var/run/postgresql). clusterd puts it under state_dir; set \
+                 postgres.socket_dir if local clients use it",
             );
             return;
         };
-        let mut each = list.split(',').map(str::trim).filter(|it| !it.is_empty());
-        match each.next() {
+        let mut directories = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+        match directories.next() {
             Some(first) if first.starts_with('/') => self.put("postgres", "socket_dir", first),
             Some(first) => self.leave(
-                &place,
+                &path,
                 format!(
-                    "`{first}` is no absolute path: the socket will be below state_dir; set postgres.socket_dir \
-                     if local clients come over it"
+                    "`{first}` is not an absolute path, so the socket will be under \
+                     state_dir; set postgres.socket_dir if local clients use it"
                 ),
             ),
-            None => self.leave(&place, "is empty: there will be a socket, below state_dir"),
+            None => self.leave(&path, "is empty, but clusterd always creates a socket, under state_dir"),
         }
-        for other in each {
+        for other in directories {
             self.leave(
-                &place,
-                format!("`{other}`: one directory only, postgres.socket_dir"),
+                &path,
+                format!("`{other}`: postgres.socket_dir supports only one directory"),
             );
         }
     }
 
     pub(super) fn parameters(&mut self, postgresql: &mut Source, shared: &mut Source) {
-        let (mut own, mut all) = (postgresql.map("parameters"), shared.map("parameters"));
-        self.socket(&mut own, &mut all);
-        let (own, all) = (own.texts(), all.texts());
-        self.parameters_into("postgres.parameters", own, false);
-        self.parameters_into("settings.parameters", all, true);
-        for (theirs, ours) in [
+        let (mut local, mut cluster_wide) = (postgresql.map("parameters"), shared.map("parameters"));
+        self.socket(&mut local, &mut cluster_wide);
+        let (local, cluster_wide) = (local.texts(), cluster_wide.texts());
+        self.parameters_into("postgres.parameters", local, false);
+        self.parameters_into("settings.parameters", cluster_wide, true);
+        for (patroni_key, clusterd_key) in [
             ("parameters_primary", "primary"),
             ("parameters_replica", "standby"),
         ] {
-            for (name, value) in shared.map(theirs).texts() {
+            for (name, value) in shared.map(patroni_key).texts() {
                 match parameters::problem_from_afar(&name, &value) {
                     None => self.commands.push(format!(
                         "clusterctl settings set {}",
-                        quoted(&format!("{ours}.parameters.{name}={value}"))
+                        quoted(&format!("{clusterd_key}.parameters.{name}={value}"))
                     )),
-                    Some(why) => self.leave(&format!("postgresql.{theirs}.{name}"), why),
+                    Some(problem) => self.leave(&format!("postgresql.{patroni_key}.{name}"), problem),
                 }
             }
-            for (name, _) in postgresql.map(theirs).texts() {
+            for (name, _) in postgresql.map(patroni_key).texts() {
                 self.leave(
-                    &format!("postgresql.{theirs}.{name}"),
-                    format!("is for the whole cluster here: clusterctl settings set {ours}.parameters.{name}=…"),
+                    &format!("postgresql.{patroni_key}.{name}"),
+                    format!("can only be set cluster-wide: clusterctl settings set \
+                     {clusterd_key}.parameters.{name}=…"),
                 );
             }
         }
     }
 
-    fn parameters_into(&mut self, table: &str, found: Vec<(String, String)>, is_shared: bool) {
-        for (name, value) in found {
-            let place = if is_shared {
+    fn parameters_into(&mut self, table: &str, entries: Vec<(String, String)>, is_shared: bool) {
+        for (name, value) in entries {
+            let path = if is_shared {
                 format!("postgresql.parameters.{name} (shared)")
             } else {
                 format!("postgresql.parameters.{name}")
             };
             match parameters::problem(&name, &value) {
-                Some(why) => self.leave(&place, why),
+                Some(problem) => self.leave(&path, problem),
                 None if is_shared && parameters::names_a_program(&name) => {
                     self.leave(
-                        &place,
-                        "names a program or library: it is in [postgres.parameters], the same in every member's file",
+                        &path,
+                        "names a command or library, so it was moved to \
+                         [postgres.parameters]; keep it the same on every member",
                     );
-                    // What the file itself says has been put already, and wins, as with Patroni.
+                    // A local value has already been stored and takes precedence, as in Patroni.
                     if self.get("postgres.parameters", &name).is_none() {
                         self.put("postgres.parameters", &name, value);
                     }
@@ -184,13 +187,13 @@ impl Translated {
                 Some(("encoding", value)) => self.put("postgres", "encoding", value),
                 Some(("locale", value)) => self.put("postgres", "locale", value),
                 None if option == "data-checksums" => {}
-                _ => self.leave("bootstrap.initdb", format!("`{option}` is not passed on")),
+                _ => self.leave("bootstrap.initdb", format!("`{option}` is not passed to initdb")),
             }
         }
     }
 }
 
-/// For a shell.
+/// Quotes `text` for a shell if necessary.
 pub(super) fn quoted(text: &str) -> String {
     let is_plain = text
         .chars()

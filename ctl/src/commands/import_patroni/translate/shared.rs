@@ -1,4 +1,5 @@
-//! What the whole cluster shares and no member's file has a place for: it is set once the cluster has formed.
+//! Converts cluster-wide settings that have no configuration file key into commands to run after
+//! the cluster has formed.
 
 use cluster_core::model::access::AccessChange;
 use cluster_core::model::slots::{self, PermanentSlot};
@@ -9,7 +10,7 @@ use crate::commands::import_patroni::source::Source;
 use super::Translated;
 use super::postgres::quoted;
 
-/// Between the numbers of lines that come as a list.
+/// Step between the numbers given to consecutive `hba` and `ident` lines.
 const APART: usize = 10;
 
 impl Translated {
@@ -18,79 +19,81 @@ impl Translated {
             .push(format!("clusterctl settings set {}", quoted(assignment)));
     }
 
-    /// Maps of users, and lines of access for a role.
-    pub(super) fn access(&mut self, own: &mut Source, shared: &mut Source) {
-        for (theirs, ours) in [
+    /// Converts user name maps and role-specific `pg_hba.conf` lines.
+    pub(super) fn access(&mut self, local: &mut Source, shared: &mut Source) {
+        for (patroni_key, clusterd_key) in [
             ("pg_ident", "ident"),
             ("pg_ident_primary", "primary.ident"),
             ("pg_ident_replica", "standby.ident"),
             ("pg_hba_primary", "primary.hba"),
             ("pg_hba_replica", "standby.hba"),
         ] {
-            let (mut lines, all) = (own.list(theirs), shared.list(theirs));
+            let (mut lines, all) = (local.list(patroni_key), shared.list(patroni_key));
             if lines.is_empty() {
                 lines = all;
             }
-            let place = own.place_of(theirs);
-            if ours.contains('.') && !lines.is_empty() {
-                let text = "its lines stand above those of all members, and do not replace them";
-                self.leave(&place, text);
+            let path = local.place_of(patroni_key);
+            if clusterd_key.contains('.') && !lines.is_empty() {
+                let text = "these lines are placed before the lines common to all members instead of \
+                 replacing them";
+                self.leave(&path, text);
             }
             for (number, line) in lines.iter().enumerate() {
-                let key = format!("{ours}.{}", (number + 1) * APART);
+                let key = format!("{clusterd_key}.{}", (number + 1) * APART);
                 match AccessChange::read(&key, line) {
-                    Some(Err(why)) => self.leave(&place, format!("`{line}`: {why}")),
+                    Some(Err(error)) => self.leave(&path, format!("`{line}`: {error}")),
                     Some(Ok(_)) | None => self.set(&format!("{key}={line}")),
                 }
             }
         }
     }
 
-    /// Permanent slots, and how long those of a member that has vanished stay.
+    /// Converts permanent slots and the retention time of an absent member's slots.
     pub(super) fn slots(&mut self, dynamic: &mut Source) {
         for key in ["slots", "permanent_slots", "permanent_replication_slots"] {
             let mut slots = dynamic.map(key);
             for (name, mut slot) in slots.maps() {
                 slot.drop("cluster_type");
                 let kind = slot.text("type").unwrap_or_else(|| "physical".to_owned());
-                let words = [Some(kind), slot.text("database"), slot.text("plugin")];
-                let words: Vec<String> = words.into_iter().flatten().collect();
-                self.slot(&slots.place_of(&name), &name, &words.join(" "));
+                let parts = [Some(kind), slot.text("database"), slot.text("plugin")];
+                let parts: Vec<String> = parts.into_iter().flatten().collect();
+                self.slot(&slots.place_of(&name), &name, &parts.join(" "));
             }
-            // `name: 0` is a physical one.
+            // A scalar entry such as `name: 0` is a physical slot.
             for (name, _) in slots.texts() {
                 self.slot(&slots.place_of(&name), &name, "physical");
             }
         }
         if let Some(ttl) = dynamic.text("member_slots_ttl") {
             let ttl = match ttl.parse::<u64>() {
-                // At once, there; a host that boots should find its slot.
+                // In Patroni, 0 drops the slot immediately. Allow a minute so that a rebooting host
+                // keeps it.
                 Ok(0) => "1min".to_owned(),
                 Ok(seconds) => format!("{seconds}s"),
                 Err(_) => ttl,
             };
             match units::duration(&ttl) {
                 Ok(_) => self.set(&format!("member_slots_ttl={ttl}")),
-                Err(why) => self.leave("member_slots_ttl", why),
+                Err(error) => self.leave("member_slots_ttl", error),
             }
         }
     }
 
-    fn slot(&mut self, place: &str, name: &str, text: &str) {
-        let read = match slots::name_problem(name) {
-            Some(why) => Err(why),
+    fn slot(&mut self, path: &str, name: &str, text: &str) {
+        let parsed = match slots::name_problem(name) {
+            Some(error) => Err(error),
             None => text.parse::<PermanentSlot>(),
         };
-        match read {
+        match parsed {
             Ok(slot) => {
                 if slot != PermanentSlot::Physical {
-                    let text = "before PostgreSQL 17 standbys have a logical slot after their next start: \
-                                `clusterctl restart --pending`";
-                    self.leave(place, text);
+                    let text = "before PostgreSQL 17, a standby gets a logical slot only at its next \
+                     start; run `clusterctl restart --pending`";
+                    self.leave(path, text);
                 }
                 self.set(&format!("slots.{name}={slot}"));
             }
-            Err(why) => self.leave(place, why),
+            Err(error) => self.leave(path, error),
         }
     }
 }
