@@ -1,4 +1,4 @@
-//! Compiles every file of `clusterd/v1` in pure Rust, so nothing has to be installed.
+//! Compiles the files in `clusterd/v1` with protox, so that `protoc` is not required.
 
 use std::error::Error;
 use std::fs;

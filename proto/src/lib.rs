@@ -1,7 +1,7 @@
-//! The wire of Matriarch: generated code and nothing else.
+//! Generated gRPC types and services of Matriarch.
 //!
-//! The meaning of each field is documented in the `.proto` files. These types are seen only in
-//! `wire/`, `api/`, `peers.rs` and `raft/network.rs` of the daemon, and are never stored.
+//! The meaning of each field is documented in the `.proto` files. The daemon uses these types only
+//! in its API, peer and Raft transport modules, and never stores them.
 
 /// Version 1 of the protocol.
 pub mod v1 {
@@ -9,5 +9,5 @@ pub mod v1 {
     tonic::include_proto!("clusterd.v1");
 }
 
-/// The compiled descriptions of every file, for gRPC reflection.
+/// The descriptors of all `.proto` files, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/clusterd.v1.bin"));
