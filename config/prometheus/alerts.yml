@@ -1,22 +1,22 @@
-# What to be woken for, and what to read in the morning. Load it as `rule_files` of Prometheus.
+# Prometheus alerts for Matriarch. Load this file through `rule_files`.
 #
 #     promtool check rules alerts.yml
 #     promtool test rules alerts_test.yml
 #
-# Every metric is described in docs/reference/metrics.md. `runbook_url` is a file of docs/runbooks; put your own
-# address in front of it where you keep them.
+# The metrics are described in docs/reference/metrics.md. `runbook_url` names a file in
+# docs/runbooks; prefix it with the URL where you host them.
 #
-# severity: critical, somebody gets up; warning, today; info, to know what happened.
+# Severity: critical pages an operator, warning needs attention today, info is for the record.
 #
-# Most questions are put to one member only, because the others know less: who is heard to the Raft
-# leader (a member that is cut off hears nobody), who confirms commits to the primary. `scope` is the name
-# of the cluster, `name` the member that was scraped, `member` the one that it speaks of.
-# Times suppose a scrape every 10 s. A pause of the cluster silences nothing here.
+# Most rules use the one member that knows best: the Raft leader for reachability (a partitioned
+# member sees no others) and the primary for synchronous replication. `scope` is the cluster name,
+# `name` the scraped member, and `member` the member that a series describes. The durations assume a
+# 10 s scrape interval. Pausing the cluster silences no alerts.
 
 groups:
   - name: matriarch-scrape
     rules:
-      # One missed scrape is a busy network, six are a member whose state nobody sees.
+      # One missed scrape may be a busy network; six mean that the member is unmonitored.
       - alert: MatriarchScrapeDown
         expr: up{job="clusterd"} == 0
         for: 1m
@@ -25,27 +25,28 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped'
           description: >-
-            /metrics of {{ $labels.instance }} has not answered for a minute: its daemon or its host is down,
-            or Prometheus cannot reach it. If it was the primary, the other alerts know nothing of it.
+            /metrics on {{ $labels.instance }} has not responded for a minute. The daemon or host is
+            down, or Prometheus cannot reach it. If this member is the primary, the other alerts cannot
+            see it.
           runbook_url: scrape-down.md
 
-      # Blind is worse than ill. `absent` cannot say of which cluster.
+      # Without metrics no other alert works. `absent` cannot name the cluster.
       - alert: MatriarchNothingScraped
         expr: absent(up{job="clusterd"} == 1)
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: No member of any cluster can be scraped
+          summary: 'No Matriarch member can be scraped'
           description: >-
-            No target of job clusterd has answered for a minute. None of the other alerts can fire.
+            No target of job clusterd has responded for a minute, so no other Matriarch alert can fire.
           runbook_url: scrape-down.md
 
   - name: matriarch-primary
     rules:
-      # An automatic failover ends within some seconds in preset lan, some more in wan: 30 s are not one.
-      # A standby cluster has none, and somebody who leads it.
-      # Asked of the primary itself; when only its scrape is lost, this fires too, beside MatriarchScrapeDown.
+      # An automatic failover takes a few seconds with the lan preset and well under 30 s with wan.
+      # A standby cluster has a standby leader instead of a primary. The primary reports this metric
+      # itself, so losing only its scrape also fires this alert, along with MatriarchScrapeDown.
       - alert: MatriarchNoPrimary
         expr: >-
           max by (scope) (clusterd_serves_as_primary) == 0
@@ -54,13 +55,13 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Cluster {{ $labels.scope }} has no primary that takes writes'
+          summary: 'Cluster {{ $labels.scope }} has no writable primary'
           description: >-
-            None of the scraped members of {{ $labels.scope }} has served as primary for 30 s: writes fail.
+            No scraped member of {{ $labels.scope }} has served as primary for 30 s. Writes are failing.
           runbook_url: no-primary.md
 
-      # Must never be. Members are not scraped at the same moment, so one look in the middle of a
-      # switchover may show both; three looks, 30 s, may not.
+      # Must never happen. Members are scraped at different times, so one evaluation during a
+      # switchover may see both primaries, but three in a row (30 s) cannot.
       - alert: MatriarchTwoPrimaries
         expr: sum by (scope) (clusterd_serves_as_primary) > 1
         for: 30s
@@ -69,28 +70,28 @@ groups:
         annotations:
           summary: 'Cluster {{ $labels.scope }} has {{ $value }} primaries'
           description: >-
-            {{ $value }} members of {{ $labels.scope }} have said for 30 s that they serve as primary.
-            This must never be. It is also what two clusters of one name look like.
+            {{ $value }} members of {{ $labels.scope }} have reported being the primary for 30 s. This
+            is either split-brain or two clusters with the same name.
           runbook_url: two-primaries.md
 
-      # The longest lease is 12 s (preset wan); at its end the guard has killed the server. What is out of
-      # recovery 30 s later escaped it.
+      # The longest lease is 12 s (wan preset), and the guard kills the server before it expires. A
+      # server that is out of recovery 30 s later has escaped fencing.
       - alert: MatriarchPrimaryWithoutLease
         expr: patroni_primary == 1 and on (scope, name) clusterd_lease_remaining_seconds == 0
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: 'PostgreSQL of {{ $labels.name }} is out of recovery without a lease'
+          summary: 'PostgreSQL on {{ $labels.name }} is out of recovery without a lease'
           description: >-
-            {{ $labels.name }} of {{ $labels.scope }} has run as a primary for 30 s, and holds no lease. Its
+            {{ $labels.name }} ({{ $labels.scope }}) has run as a primary without a lease for 30 s. Its
             guard should have killed it.
           runbook_url: two-primaries.md
 
-      # A renewal every R (100 ms to 1 s) keeps what is left near the whole lease. Half of it gone means
-      # that 5 to 6 renewals in a row were not confirmed. The whole lease is not served as a metric; the
-      # most that was left in ten minutes is as good, and works for every preset. After a change to a
-      # preset with a lease of less than half this fires for up to ten minutes, once.
+      # Renewals every 100 ms to 1 s keep the remaining time close to the full lease. Losing half of
+      # it means that 5 or 6 renewals in a row failed. The lease duration is not exported, so the
+      # ten-minute maximum stands in for it with every preset. Switching to a preset with less than
+      # half the lease fires this once, for up to ten minutes.
       - alert: MatriarchLeaseRenewedLate
         expr: >-
           min_over_time(clusterd_lease_remaining_seconds[2m])
@@ -101,38 +102,41 @@ groups:
         annotations:
           summary: 'The lease of primary {{ $labels.name }} fell to {{ $value | humanizeDuration }}'
           description: >-
-            {{ $labels.name }} of {{ $labels.scope }} had {{ $value | humanizeDuration }} of its lease left,
-            less than half. At its end PostgreSQL is stopped, however healthy it is.
+            {{ $labels.name }} ({{ $labels.scope }}) had only {{ $value | humanizeDuration }} left on
+            its lease, less than half. If the lease expires, PostgreSQL is stopped even if it is
+            healthy.
           runbook_url: lease-not-renewed.md
 
-      # A change of the primary or of the leader refuses a few. The slowest preset renews once a second: one
-      # in two seconds, for two minutes, is half of its renewals, and no change takes so long.
+      # A change of primary or leader causes a few refusals. The slowest preset renews once per
+      # second, so this rate is half of its renewals, and no such change takes two minutes.
       - alert: MatriarchRenewalsRefused
         expr: sum by (scope) (rate(clusterd_renewals_refused_total[2m])) > 0.5
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: 'Renewals of a lease are refused in {{ $labels.scope }}'
+          summary: 'Lease renewals are being refused in {{ $labels.scope }}'
           description: >-
-            Members of {{ $labels.scope }} refuse {{ $value | humanize }} renewals a second: somebody holds on to
-            an epoch that is over, or asks members that do not lead.
+            Members of {{ $labels.scope }} refuse {{ $value | humanize }} lease renewals per second. A
+            member is renewing an epoch that has ended, or is contacting members that are not the Raft
+            leader.
           runbook_url: lease-not-renewed.md
 
-      # A new epoch is a failover, a switchover or a restart of the primary. Ten minutes are long enough to
-      # be seen. The epoch is replicated; the counters of failovers are those of one process.
+      # A failover, a switchover or a restart of the primary starts a new epoch. Ten minutes is long
+      # enough to be noticed. The epoch is replicated, whereas the failover counters are per
+      # process.
       - alert: MatriarchPrimaryChanged
         expr: max by (scope) (clusterd_epoch) > max by (scope) (clusterd_epoch offset 10m)
         labels:
           severity: info
         annotations:
-          summary: 'Cluster {{ $labels.scope }} is in epoch {{ $value }}'
+          summary: 'Cluster {{ $labels.scope }} started epoch {{ $value }}'
           description: >-
-            A failover, a switchover or a restart of the primary began epoch {{ $value }} of
+            A failover, a switchover or a restart of the primary started epoch {{ $value }} of
             {{ $labels.scope }} in the last ten minutes.
           runbook_url: primary-changed.md
 
-      # Three in a quarter of an hour are no plan. A roll of restarts over a cluster makes one.
+      # Three epochs in 15 minutes are unlikely to be planned. A rolling restart starts only one.
       - alert: MatriarchPrimaryFlaps
         expr: max by (scope) (clusterd_epoch) - max by (scope) (clusterd_epoch offset 15m) >= 3
         labels:
@@ -140,14 +144,14 @@ groups:
         annotations:
           summary: 'Cluster {{ $labels.scope }} had {{ $value }} new epochs in 15 minutes'
           description: >-
-            {{ $labels.scope }} changed or restarted its primary {{ $value }} times in 15 minutes. Each was an
-            outage of writes.
+            {{ $labels.scope }} changed or restarted its primary {{ $value }} times in 15 minutes. Each
+            change interrupted writes.
           runbook_url: primary-changed.md
 
   - name: matriarch-group
     rules:
-      # An election takes less than 2 s in every preset. Without a leader nothing is decided, and the
-      # primary stops within one lease.
+      # An election takes less than 2 s with every preset. Without a leader there are no decisions,
+      # and the primary stops within one lease.
       - alert: MatriarchNoLeader
         expr: max by (scope) (clusterd_raft_is_leader) == 0
         for: 30s
@@ -156,21 +160,22 @@ groups:
         annotations:
           summary: 'Cluster {{ $labels.scope }} has no Raft leader'
           description: >-
-            No scraped member of {{ $labels.scope }} has led for 30 s. Without a majority of the voters there is
-            no primary, and none can be promoted.
+            No scraped member of {{ $labels.scope }} has been the Raft leader for 30 s. Without a
+            majority of voters there is no primary and no failover.
           runbook_url: lost-quorum.md
 
-      # Not heard is longer than one lease already. A restart of a daemon takes seconds, of a host minutes;
-      # after one it is nobody's plan any more, or somebody should have silenced this.
+      # A member counts as down only after one lease. A daemon restart takes seconds. A host reboot
+      # takes minutes, so silence this alert for planned reboots.
       - alert: MatriarchMemberNotHeard
         expr: clusterd_member_up == 0 and on (scope, name) clusterd_raft_is_leader == 1
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.member }} of {{ $labels.scope }} is not heard'
+          summary: 'Member {{ $labels.member }} of {{ $labels.scope }} is unreachable'
           description: >-
-            The Raft leader {{ $labels.name }} has not heard member {{ $labels.member }} for a minute.
+            The Raft leader {{ $labels.name }} has had no contact with member {{ $labels.member }} for a
+            minute.
           runbook_url: member-will-not-rejoin.md
 
       # The excluded checks have alerts of their own.
@@ -188,8 +193,8 @@ groups:
             A failover may not work. Run `clusterctl doctor` for the cause and the next step.
           runbook_url: check-failed.md
 
-      # A majority is floor(voters / 2) + 1. A group that never had more (one or two voters) is not told
-      # of every minute: somebody must have been lost.
+      # A majority is floor(voters / 2) + 1. A voter must also be down, so that a cluster of one or
+      # two voters does not fire permanently.
       - alert: MatriarchQuorumAtRisk
         expr: >-
           clusterd_raft_voters_up <= floor(clusterd_raft_voters / 2) + 1
@@ -201,27 +206,27 @@ groups:
         annotations:
           summary: 'Cluster {{ $labels.scope }} is one voter from losing its quorum'
           description: >-
-            {{ $value }} voters of {{ $labels.scope }} are heard: when one more is lost, the primary stops within
-            one lease, although it is healthy.
+            Only {{ $value }} voters of {{ $labels.scope }} are reachable. If one more fails, the
+            primary stops within one lease even if it is healthy.
           runbook_url: lost-quorum.md
 
-      # Leadership moves off the primary once after a failover. Five elections in a quarter of an hour are
-      # a network or a disk that cannot keep up with the preset.
+      # Leadership moves off the primary once after a failover. Five elections in 15 minutes
+      # indicate a network or disk that is too slow for the preset.
       - alert: MatriarchManyElections
         expr: sum by (scope) (increase(clusterd_raft_elections_won_total[15m])) > 5
         labels:
           severity: warning
         annotations:
-          summary: 'Cluster {{ $labels.scope }} elects leader after leader'
+          summary: 'Cluster {{ $labels.scope }} has frequent Raft elections'
           description: >-
-            About {{ $value | humanize }} elections were won in {{ $labels.scope }} in 15 minutes.
+            {{ $labels.scope }} had about {{ $value | humanize }} Raft leader elections in 15 minutes.
           runbook_url: lease-not-renewed.md
 
   - name: matriarch-standby
     rules:
-      # A primary counts here too: one that has ended and is not replaced is MatriarchNoPrimary. Five
-      # minutes are a restart and a crash recovery of some size. Only a member with a data volume has
-      # this probe, so a witness is left out.
+      # Also covers the primary; one that is down and not replaced fires MatriarchNoPrimary. Five
+      # minutes allow for a restart and a sizable crash recovery. A witness has no data probe, so it
+      # is excluded.
       - alert: MatriarchPostgresNotRunning
         expr: >-
           patroni_postgres_running == 0
@@ -230,54 +235,57 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'PostgreSQL of {{ $labels.name }} does not run'
+          summary: 'PostgreSQL on {{ $labels.name }} is not running'
           description: >-
-            PostgreSQL of {{ $labels.name }} ({{ $labels.scope }}) has not run for 5 minutes; it may be cloning.
+            PostgreSQL on {{ $labels.name }} ({{ $labels.scope }}) has been down for 5 minutes. A clone
+            may be in progress.
           runbook_url: member-will-not-rejoin.md
 
-      # It runs, and receives nothing. Following a new primary takes seconds.
+      # The standby is running but receives no WAL. Following a new primary takes only seconds.
       - alert: MatriarchStandbyNotStreaming
         expr: (patroni_replica == 1 or patroni_standby_leader == 1) and on (scope, name) patroni_postgres_streaming == 0
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: 'Standby {{ $labels.name }} does not stream'
+          summary: 'Standby {{ $labels.name }} is not streaming'
           description: >-
-            {{ $labels.name }} of {{ $labels.scope }} runs as a standby and has not streamed for 2 minutes.
+            {{ $labels.name }} ({{ $labels.scope }}) is running as a standby but has not streamed for 2
+            minutes.
           runbook_url: member-will-not-rejoin.md
 
-      # Four segments of WAL. A standby that is in nobody's rule may be that far behind for a moment of heavy
-      # writing; maximum_lag_on_failover (1 MB unless set) keeps it from being promoted in mode async.
+      # Four 16 MB WAL segments. An asynchronous standby may briefly lag this much under heavy
+      # writes. In async mode, maximum_lag_on_failover (default 1 MB) prevents its promotion.
       - alert: MatriarchStandbyReceivesLate
         expr: max by (scope, member) (clusterd_receive_lag_bytes) > 64 * 1024 * 1024
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: 'Standby {{ $labels.member }} lacks {{ $value | humanize1024 }}B of WAL'
+          summary: 'Standby {{ $labels.member }} has a receive lag of {{ $value | humanize1024 }}B'
           description: >-
-            {{ $labels.member }} of {{ $labels.scope }} has received {{ $value | humanize1024 }}B less than the
-            primary has written, for 2 minutes.
+            {{ $labels.member }} ({{ $labels.scope }}) has lagged in receiving WAL for 2 minutes and is
+            {{ $value | humanize1024 }}B behind the primary.
           runbook_url: standby-lags.md
 
-      # What it received it has, so nothing is lost; but a promotion waits until it is replayed, and so much
-      # takes minutes. A standby with a paused or delayed replay is expected here: leave its name out.
+      # Received WAL is safe, but a promotion must replay it first, and this much takes minutes.
+      # Exclude by name any standby whose replay is paused or delayed on purpose.
       - alert: MatriarchStandbyReplaysLate
         expr: max by (scope, member) (clusterd_replay_lag_bytes) > 1024 * 1024 * 1024
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: 'Standby {{ $labels.member }} has {{ $value | humanize1024 }}B of WAL to replay'
+          summary: 'Standby {{ $labels.member }} has a replay lag of {{ $value | humanize1024 }}B'
           description: >-
-            {{ $labels.member }} of {{ $labels.scope }} has replayed {{ $value | humanize1024 }}B less than the primary
-            has written, for 5 minutes: what it shows is old, and a promotion would wait for it.
+            {{ $labels.member }} ({{ $labels.scope }}) has lagged in replaying WAL for 5 minutes and is
+            {{ $value | humanize1024 }}B behind the primary. Its reads are stale, and a promotion would
+            have to wait for the replay.
           runbook_url: standby-lags.md
 
-      # The primary commits at least once a second (the probe of its disk), so what is replayed is never
-      # older than the lag and the difference between the clocks of the primary and of Prometheus. 0 is told by
-      # whoever is no standby or has replayed nothing yet.
+      # The primary's disk probe commits at least once per second, so the age of the last replayed
+      # commit is the lag plus the clock offset between the primary and Prometheus. The metric is 0
+      # on a member that is not a standby or has replayed nothing yet.
       - alert: MatriarchStandbyShowsOldData
         expr: >-
           time() - patroni_xlog_replayed_timestamp > 120
@@ -286,16 +294,18 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Standby {{ $labels.name }} shows data of {{ $value | humanizeDuration }} ago'
+          summary: 'Standby {{ $labels.name }} serves data that is {{ $value | humanizeDuration }} old'
           description: >-
-            The newest commit that {{ $labels.name }} of {{ $labels.scope }} has replayed is
-            {{ $value | humanizeDuration }} old: its replay is behind or paused, or there is no primary.
+            The last commit replayed by {{ $labels.name }} ({{ $labels.scope }}) is
+            {{ $value | humanizeDuration }} old. Its replay is lagging or paused, or there is no
+            primary.
           runbook_url: standby-lags.md
 
   - name: matriarch-durability
     rules:
-      # In mode sync with no standby left the primary goes on alone, and until one is back nobody else may
-      # be promoted. A standby that restarts is back sooner than in a minute, or the rule takes another.
+      # In sync mode, a primary with no standby left continues alone, and no other member can be
+      # promoted until a standby is back. A restarting standby returns, or is replaced in the sync
+      # quorum, within a minute.
       - alert: MatriarchNobodyConfirms
         expr: >-
           clusterd_sync_k_wanted > 0
@@ -305,13 +315,14 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Commits of {{ $labels.scope }} are on one disk only'
+          summary: 'Cluster {{ $labels.scope }} has no synchronous standby'
           description: >-
-            Nobody has confirmed commits of primary {{ $labels.name }} ({{ $labels.scope }}) for a minute; k is
-            {{ $value }}. If its host is lost now, writes stop until it is back.
+            No standby has acknowledged commits of primary {{ $labels.name }} ({{ $labels.scope }}) for
+            a minute; k is {{ $value }}. If its host fails now, writes stop until it is back.
           runbook_url: commits-not-confirmed.md
 
-      # As above, with somebody left. A standby that was away needs half a minute of streaming to come back.
+      # As above, but at least one synchronous standby is left. A returning standby must stream for
+      # 30 s before it becomes synchronous again.
       - alert: MatriarchFewerConfirm
         expr: >-
           clusterd_sync_k > 0 and on (scope, name) clusterd_sync_k < clusterd_sync_k_wanted
@@ -320,121 +331,126 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Commits of {{ $labels.scope }} have fewer copies than the settings ask for'
+          summary: 'Cluster {{ $labels.scope }} has fewer synchronous standbys than configured'
           description: >-
-            A commit of {{ $labels.scope }} has needed {{ $value }} confirmations for 2 minutes, fewer than k.
+            For 2 minutes, commits in {{ $labels.scope }} have waited for only {{ $value }} standbys,
+            fewer than k.
           runbook_url: commits-not-confirmed.md
 
-      # The rule drops a standby that is gone within 2 s where the mode lets it. Writes that wait for 30 s
-      # wait for a person (strict).
+      # If the mode allows it, a failed standby leaves the sync quorum within 2 s. Writes that are
+      # blocked for 30 s (strict mode) need an operator.
       - alert: MatriarchWritesWait
         expr: clusterd_sync_writes_wait == 1 and on (scope, name) clusterd_serves_as_primary == 1
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: 'Writes of {{ $labels.scope }} wait for a standby'
+          summary: 'Writes in {{ $labels.scope }} are blocked waiting for a synchronous standby'
           description: >-
-            Fewer standbys than its rule asks for have confirmed commits of primary {{ $labels.name }}
-            ({{ $labels.scope }}) for 30 s. Reads go on.
+            For 30 s, fewer standbys than the sync quorum requires have acknowledged commits of primary
+            {{ $labels.name }} ({{ $labels.scope }}). Reads are unaffected.
           runbook_url: commits-not-confirmed.md
 
-      # A server, role, database or function with another synchronous_commit stays until somebody changes it,
-      # so there is no hurry; five minutes leave out an experiment.
+      # An override of synchronous_commit on a server, role, database or function persists until it
+      # is changed, so this is not urgent. Five minutes ignore brief experiments.
       - alert: MatriarchCommitOverrides
         expr: clusterd_sync_commit_overrides > 0 and on (scope, name) clusterd_serves_as_primary == 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: 'Commits of {{ $labels.scope }} do not wait for standbys'
+          summary: 'Some commits in {{ $labels.scope }} bypass synchronous replication'
           description: >-
-            {{ $value }} roles, databases, functions, files or sessions of {{ $labels.scope }} set
-            synchronous_commit so that their commits do not wait as the durability mode promises.
+            {{ $value }} roles, databases, functions, files or sessions in {{ $labels.scope }} override
+            synchronous_commit, so their commits do not wait as the durability mode requires.
           runbook_url: commits-not-confirmed.md
 
-      # Each is a commit that was acknowledged and is perhaps on the primary only: one is worth a look. No
-      # `for`: the window keeps it up for ten minutes.
+      # Each cancelled wait is an acknowledged commit that may exist only on the primary, so one is
+      # enough to alert. No `for`: the range keeps the alert firing for ten minutes.
       - alert: MatriarchCancelledWaits
         expr: increase(clusterd_sync_cancelled_waits_total[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: 'Commits on {{ $labels.name }} were acknowledged without confirmation'
+          summary: 'Commits on {{ $labels.name }} completed without a standby acknowledgement'
           description: >-
-            About {{ $value | humanize }} waits for a confirmation were cancelled on {{ $labels.name }}
-            ({{ $labels.scope }}) in ten minutes: a client, a pooler or a person ended them.
+            A client, pooler or operator cancelled about {{ $value | humanize }} synchronous replication
+            waits on {{ $labels.name }} ({{ $labels.scope }}) in ten minutes. Those commits may exist
+            only on the primary.
           runbook_url: commits-not-confirmed.md
 
-      # Somebody streams under a member's name with its password, and is not the member.
+      # A client that is not a member streams with a member's name and the replication password.
       - alert: MatriarchStrangersConfirmed
         expr: increase(clusterd_sync_strangers_ended_total[10m]) > 0
         labels:
           severity: critical
         annotations:
-          summary: 'Somebody confirmed commits under a name of {{ $labels.scope }} that is not theirs'
+          summary: 'A non-member acknowledged commits under the name of a member of {{ $labels.scope }}'
           description: >-
-            About {{ $value | humanize }} connections to {{ $labels.name }} ({{ $labels.scope }}) were ended in ten
-            minutes: they confirmed commits and were no member's standby.
+            About {{ $value | humanize }} replication connections to {{ $labels.name }}
+            ({{ $labels.scope }}) were terminated in ten minutes because they acknowledged commits
+            without being a member's standby.
           runbook_url: commits-not-confirmed.md
 
   - name: matriarch-archive
     rules:
-      # A file is tried again and again; one failure may be a store that was away for a moment.
+      # Archiving is retried continuously; a single failure may be a brief storage outage.
       - alert: MatriarchArchiveFails
         expr: clusterd_archive_failing == 1
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: 'WAL of {{ $labels.scope }} cannot be archived'
+          summary: 'WAL archiving is failing in {{ $labels.scope }}'
           description: >-
-            {{ $labels.name }} of {{ $labels.scope }} has not been able to archive WAL for 2 minutes. Nothing is lost
-            yet: WAL stays in pg_wal, and fills its volume.
+            {{ $labels.name }} ({{ $labels.scope }}) has been unable to archive WAL for 2 minutes.
+            Nothing is lost yet, but WAL accumulates in pg_wal and will fill its volume.
           runbook_url: archive-lags.md
 
-      # A segment ends after archive_timeout (60 s unless set) at the latest. Five times that is late; raise
-      # it together with archive_timeout.
+      # A segment is switched after archive_timeout (default 60 s) at the latest. The threshold is
+      # five times that; raise it together with archive_timeout.
       - alert: MatriarchArchiveLags
         expr: clusterd_archive_lag_seconds > 300
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: 'The archive of {{ $labels.scope }} is {{ $value | humanizeDuration }} behind'
+          summary: 'The WAL archive of {{ $labels.scope }} is {{ $value | humanizeDuration }} behind'
           description: >-
-            Commits of {{ $labels.scope }} from the last {{ $value | humanizeDuration }} are not surely in the repository.
-            If all members were lost now, so would they be.
+            Commits in {{ $labels.scope }} from the last {{ $value | humanizeDuration }} may not be
+            archived yet. They would be lost if all members failed now.
           runbook_url: archive-lags.md
 
-      # After a failover or a restart of the daemon the position is known with the next segment.
+      # After a failover or a daemon restart, the position is known once the next segment is
+      # archived.
       - alert: MatriarchArchiveUnknown
         expr: clusterd_archive_failing unless on (scope, name) clusterd_archive_lag_seconds
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: 'Nobody knows how far the archive of {{ $labels.scope }} is'
+          summary: 'The WAL archive position of {{ $labels.scope }} is unknown'
           description: >-
-            {{ $labels.name }} of {{ $labels.scope }} has been the primary for 10 minutes, or its daemon has run so long,
-            and no position in its archive is known: no segment has been archived since.
+            {{ $labels.name }} ({{ $labels.scope }}) has archived no WAL segment since it became primary
+            or its daemon started, at least 10 minutes ago.
           runbook_url: archive-lags.md
 
   - name: matriarch-recovery
     rules:
-      # What is promised is in the settings (rto, rpo, backup_age, verification_age); every member judges by the
-      # replicated state, and one that is cut off may know less: the worst counts. What is not promised is not served.
-      # One of an RTO stays until the next failover or verification is measured.
+      # The objectives are the settings rto, rpo, backup_age and verification_age; unset ones are
+      # not exported. Each member evaluates them from the replicated state, which may be stale on a
+      # partitioned member, so the worst result counts. An RTO breach persists until the next
+      # failover or verification is measured.
       - alert: MatriarchRtoBreached
         expr: max by (scope, objective) (clusterd_objective_breached{objective=~"rto-failover|rto-restore"}) == 1
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: 'It took {{ $labels.scope }} longer than promised ({{ $labels.objective }})'
+          summary: 'Cluster {{ $labels.scope }} exceeded its RTO ({{ $labels.objective }})'
           description: >-
-            The last time that {{ $labels.objective }} of {{ $labels.scope }} was measured it took longer than setting rto
-            promises: the next loss would, too.
+            The latest measurement of {{ $labels.objective }} for {{ $labels.scope }} exceeded the rto
+            setting. The next recovery is likely to exceed it too.
           runbook_url: objective-breached.md
 
       - alert: MatriarchRpoBreached
@@ -443,9 +459,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'The repository of {{ $labels.scope }} is further behind than promised'
+          summary: 'The WAL archive lag of {{ $labels.scope }} exceeds its RPO'
           description: >-
-            If all members of {{ $labels.scope }} were lost now, more commits would be lost than setting rpo promises.
+            If all members of {{ $labels.scope }} failed now, more commits would be lost than the rpo
+            setting allows.
           runbook_url: objective-breached.md
 
       - alert: MatriarchBackupTooOld
@@ -454,9 +471,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'The newest backup of {{ $labels.scope }} is older than promised'
+          summary: 'The latest backup of {{ $labels.scope }} is too old'
           description: >-
-            No scheduled backup of {{ $labels.scope }} that is stored began within setting backup_age, or there is none.
+            No completed scheduled backup of {{ $labels.scope }} started within the backup_age setting.
           runbook_url: objective-breached.md
 
       - alert: MatriarchProofTooOld
@@ -465,21 +482,24 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'No backup of {{ $labels.scope }} was proven as lately as promised'
+          summary: 'The latest backup verification of {{ $labels.scope }} is too old'
           description: >-
-            No scheduled verification of {{ $labels.scope }} was SUCCESSFUL within setting verification_age, or none ever was.
+            No scheduled verification of {{ $labels.scope }} has succeeded within the verification_age
+            setting.
           runbook_url: objective-breached.md
 
-      # It is tried three times, a minute apart. Five minutes leave out what the second attempt cured.
+      # A backup is attempted three times, a minute apart. Five minutes ignore failures that a retry
+      # fixes.
       - alert: MatriarchBackupFailed
         expr: max by (scope) (clusterd_scheduled_backup_failed) == 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: 'The newest scheduled backup of {{ $labels.scope }} failed'
+          summary: 'The latest scheduled backup of {{ $labels.scope }} failed'
           description: >-
-            The newest scheduled backup of {{ $labels.scope }} that is over is not in the repository.
+            The latest finished scheduled backup of {{ $labels.scope }} was not stored in the
+            repository.
           runbook_url: schedule-failed.md
 
       - alert: MatriarchVerificationFailed
@@ -488,10 +508,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'A backup of {{ $labels.scope }} could not be proven'
+          summary: 'Backup verification failed in {{ $labels.scope }}'
           description: >-
-            The newest scheduled verification of {{ $labels.scope }} that is over was not SUCCESSFUL: nobody knows that the
-            newest backup can be restored.
+            The latest finished scheduled verification of {{ $labels.scope }} did not succeed. The
+            latest backup may not be restorable.
           runbook_url: schedule-failed.md
 
       - alert: MatriarchPruningFailed
@@ -500,23 +520,24 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'The newest scheduled pruning of {{ $labels.scope }} failed'
+          summary: 'The latest scheduled pruning of {{ $labels.scope }} failed'
           description: >-
-            The newest scheduled pruning of {{ $labels.scope }} that is over failed: the repository grows.
+            The latest finished scheduled pruning of {{ $labels.scope }} failed, so the repository keeps
+            growing.
           runbook_url: schedule-failed.md
 
-      # What is due is begun within seconds, once the one before it is over. An hour is a long failover, or a long
-      # one before it; in a cluster that is paused nothing is begun.
+      # A due backup starts within seconds once the previous one has finished. An hour allows for a
+      # long failover or a long previous run. Nothing starts while the cluster is paused.
       - alert: MatriarchBackupOverdue
         expr: time() - max by (scope) (clusterd_scheduled_backup_next_time) > 3600
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: 'A backup of {{ $labels.scope }} is overdue for {{ $value | humanizeDuration }}'
+          summary: 'A backup of {{ $labels.scope }} is {{ $value | humanizeDuration }} overdue'
           description: >-
-            backup_schedule of {{ $labels.scope }} asked for a backup {{ $value | humanizeDuration }} ago, and nobody has
-            begun it.
+            According to backup_schedule, a backup of {{ $labels.scope }} was due
+            {{ $value | humanizeDuration }} ago, but no member has started it.
           runbook_url: schedule-failed.md
 
       - alert: MatriarchVerificationOverdue
@@ -525,23 +546,24 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'A verification of {{ $labels.scope }} is overdue for {{ $value | humanizeDuration }}'
+          summary: 'A verification of {{ $labels.scope }} is {{ $value | humanizeDuration }} overdue'
           description: >-
-            verify_schedule of {{ $labels.scope }} asked for a verification {{ $value | humanizeDuration }} ago, and nobody
-            has begun it.
+            According to verify_schedule, a verification of {{ $labels.scope }} was due
+            {{ $value | humanizeDuration }} ago, but no member has started it.
           runbook_url: schedule-failed.md
 
-      # One member looks every ten minutes (backup.audit_interval), and asks again for what it does not find.
+      # One member audits the archive every ten minutes (backup.audit_interval) and rechecks
+      # segments that appear to be missing.
       - alert: MatriarchArchiveHole
         expr: max by (scope) (clusterd_archive_missing_segments) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $value }} segments of the archive of {{ $labels.scope }} are missing'
+          summary: 'The WAL archive of {{ $labels.scope }} has a gap of {{ $value }} segments'
           description: >-
-            {{ $value }} segments of WAL of {{ $labels.scope }} between the oldest backup and now are not in the repository:
-            moments behind the hole cannot be restored from the backups before it.
+            {{ $value }} WAL segments of {{ $labels.scope }} since the oldest backup are missing from
+            the repository. Backups taken before the gap cannot be recovered to any point after it.
           runbook_url: archive-hole.md
 
       - alert: MatriarchArchiveBroken
@@ -550,41 +572,44 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Something is wrong with the archive of {{ $labels.scope }}'
+          summary: 'The WAL archive of {{ $labels.scope }} is inconsistent'
           description: >-
-            A segment of {{ $labels.scope }} has two contents, a timeline history is lost, or no backup leads to the newest
-            timeline: a restore may stop there.
+            In the archive of {{ $labels.scope }}, a segment has two different contents, a timeline
+            history file is missing, or no backup leads to the latest timeline. A restore may stop at
+            that point.
           runbook_url: archive-hole.md
 
-      # Six looks in a row that found out nothing. Raise it together with backup.audit_interval.
+      # Six failed audits in a row. Raise the threshold together with backup.audit_interval.
       - alert: MatriarchArchiveNotAudited
         expr: time() - max by (scope) (clusterd_archive_audit_time) > 3600
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: 'Nobody has looked at the archive of {{ $labels.scope }} for {{ $value | humanizeDuration }}'
+          summary: 'The WAL archive of {{ $labels.scope }} has not been audited for {{ $value | humanizeDuration }}'
           description: >-
-            Whether the archive of {{ $labels.scope }} has a hole was last found out {{ $value | humanizeDuration }} ago.
+            The last successful check of the WAL archive of {{ $labels.scope }} for gaps was
+            {{ $value | humanizeDuration }} ago.
           runbook_url: archive-hole.md
 
-      # A copy is brought up to date every minute, so this is many attempts in a row.
+      # A mirror is updated every minute, so this is many failed attempts in a row.
       - alert: MatriarchCopyFailing
         expr: max by (scope, repository) (clusterd_repository_copy_failing) > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: 'The copy {{ $labels.repository }} of the repository of {{ $labels.scope }} is not kept up'
+          summary: 'Copying the repository of {{ $labels.scope }} to {{ $labels.repository }} is failing'
           description: >-
-            For 15 minutes nothing new of {{ $labels.scope }} has come to {{ $labels.repository }}. Were the first repository
-            lost now, what was written since would be, too.
+            No new data of {{ $labels.scope }} has been copied to {{ $labels.repository }} for 15
+            minutes. If the main repository were lost now, everything stored since then would be lost
+            too.
           runbook_url: archive-lags.md
 
   - name: matriarch-disk
     rules:
-      # A try every second, which counts as stuck after 3 s; probe_limit (5 s unless set) later a primary
-      # gives up. A standby does not, so somebody has to look.
+      # The probe runs every second and counts as stuck after 3 s. A primary steps down after
+      # probe_limit (default 5 s). A standby takes no action, so an operator must investigate.
       - alert: MatriarchDiskStuck
         expr: clusterd_probe_stuck == 1
         for: 30s
@@ -593,12 +618,12 @@ groups:
         annotations:
           summary: '{{ $labels.name }} cannot write (probe {{ $labels.probe }})'
           description: >-
-            No durable write of probe {{ $labels.probe }} on {{ $labels.name }} ({{ $labels.scope }}) has succeeded
-            for 30 s.
+            No durable write of probe {{ $labels.probe }} on {{ $labels.name }} ({{ $labels.scope }})
+            has succeeded for 30 s.
           runbook_url: disk-slow-or-full.md
 
-      # A write and fdatasync of 8 kB takes milliseconds; every commit pays for at least one like it. The
-      # median of five minutes leaves out a checkpoint.
+      # Writing and syncing 8 kB normally takes milliseconds, and every commit needs at least one
+      # such write. The five-minute median ignores checkpoints.
       - alert: MatriarchDiskSlow
         expr: quantile_over_time(0.5, clusterd_probe_seconds[5m]) > 0.25
         for: 5m
@@ -607,38 +632,41 @@ groups:
         annotations:
           summary: 'Writes on {{ $labels.name }} take {{ $value | humanizeDuration }} (probe {{ $labels.probe }})'
           description: >-
-            Half of the durable writes of probe {{ $labels.probe }} on {{ $labels.name }} ({{ $labels.scope }}) took
-            {{ $value | humanizeDuration }} or more in the last 5 minutes.
+            The median durable write of probe {{ $labels.probe }} on {{ $labels.name }}
+            ({{ $labels.scope }}) took {{ $value | humanizeDuration }} over the last 5 minutes.
           runbook_url: disk-slow-or-full.md
 
-      # Below 8 MiB a volume counts as one that takes no writes. 2 GiB are 128 segments of WAL: time to act.
+      # A volume with less than 8 MiB free counts as unwritable. 2 GiB (128 WAL segments of 16 MB)
+      # leave time to act.
       - alert: MatriarchDiskNearlyFull
         expr: clusterd_free_bytes < 2 * 1024 * 1024 * 1024
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.name }} has {{ $value | humanize1024 }}B free'
+          summary: '{{ $labels.name }} has only {{ $value | humanize1024 }}B of free disk space'
           description: >-
-            The data volume of {{ $labels.name }} ({{ $labels.scope }}) has {{ $value | humanize1024 }}B free. When it
-            is full, a primary there gives up.
+            The data volume of {{ $labels.name }} ({{ $labels.scope }}) has {{ $value | humanize1024 }}B
+            free. A primary steps down when its volume is full.
           runbook_url: disk-slow-or-full.md
 
   - name: matriarch-upkeep
     rules:
-      # A change that needs a restart is rolled in one go; an hour later it was forgotten.
+      # A rolling restart applies such a change in one pass; after an hour it has probably been
+      # forgotten.
       - alert: MatriarchPendingRestart
         expr: patroni_pending_restart == 1
         for: 1h
         labels:
           severity: info
         annotations:
-          summary: '{{ $labels.name }} waits for a restart'
+          summary: '{{ $labels.name }} has a pending restart'
           description: >-
-            Something on {{ $labels.name }} ({{ $labels.scope }}) has waited for a restart of PostgreSQL for an hour.
+            A change on {{ $labels.name }} ({{ $labels.scope }}) has been waiting for a PostgreSQL
+            restart for an hour.
           runbook_url: left-open.md
 
-      # While it lasts nobody is promoted. Half an hour is a long planned task.
+      # There is no automatic failover during a pause. Half an hour allows for a long planned task.
       - alert: MatriarchPaused
         expr: max by (scope) (patroni_is_paused) == 1
         for: 30m
@@ -647,6 +675,6 @@ groups:
         annotations:
           summary: 'Cluster {{ $labels.scope }} is paused'
           description: >-
-            {{ $labels.scope }} has been paused for half an hour: no failover happens by itself. The lease is enforced all the
-            same.
+            {{ $labels.scope }} has been paused for 30 minutes, so there is no automatic failover. The
+            lease is still enforced.
           runbook_url: left-open.md

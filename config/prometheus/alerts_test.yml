@@ -1,12 +1,12 @@
-# What must fire, and what must not, for the rules of alerts.yml:
+# Unit tests for the rules in alerts.yml:
 #
 #     promtool test rules alerts_test.yml
 #
-# One healthy cluster `main` (primary m1, leader and standby m2, standby m3, witness w; k = 2; m1 archives)
-# lives through one situation after the other, each 30 minutes long (more where an alert waits for long), and
-# is well again at its end. Looked at is the whole set of alerts that fire, so a rule that fires
-# beside the expected one is found, too. The situations are told, in order, at the looks below. The second
-# test is the text of some alerts, with their numbers.
+# In the first test, a healthy cluster `main` (primary m1, leader and standby m2, standby m3,
+# witness w; k = 2; m1 archives) goes through a series of scenarios. Each lasts 30 minutes (longer
+# for slow alerts) and ends with a healthy cluster. The test compares the whole set of firing
+# alerts, so it also detects unexpected ones. The scenarios are described in order at the assertions
+# below. Later tests check the rendered text of some alerts.
 
 rule_files:
   - alerts.yml
@@ -14,7 +14,7 @@ rule_files:
 evaluation_interval: 30s
 
 tests:
-  - name: one situation after the other
+  - name: a series of failure scenarios
     interval: 30s
     input_series:
       - series: 'up{job="clusterd",instance="m1:8008"}'
@@ -334,11 +334,11 @@ tests:
       - series: 'clusterd_archive_audit_time{scope="main",name="m1",job="clusterd",instance="m1:8008"}'
         values: '0+30x3689 110670+0x139 114900+30x39'
     promql_expr_test:
-      # All is well.
+      # Healthy cluster.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples: []
-      # The witness cannot be scraped: its other series end.
+      # The witness cannot be scraped, so its other series end.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 30m30s
         exp_samples: []
@@ -350,7 +350,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 70m
         exp_samples: []
-      # Nobody can be scraped.
+      # No member can be scraped.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 75m30s
         exp_samples: []
@@ -364,7 +364,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 115m
         exp_samples: []
-      # No member serves.
+      # No primary.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 120m
         exp_samples: []
@@ -376,7 +376,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 145m
         exp_samples: []
-      # Two serve: one look alone is a switchover, then for longer.
+      # Two primaries: first for one evaluation, as in a switchover, then for longer.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 150m
         exp_samples: []
@@ -409,7 +409,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 215m
         exp_samples: []
-      # A little less of the lease is left: nothing.
+      # The remaining lease drops only slightly: no alert.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 245m
         exp_samples: []
@@ -425,7 +425,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 310m
         exp_samples: []
-      # Some are refused, as after a change of the primary: nothing.
+      # A few are refused, as after a change of primary: no alert.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 316m
         exp_samples: []
@@ -441,7 +441,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 360m
         exp_samples: []
-      # A switchover: the old primary has no lease any more, and needs none.
+      # A switchover: the old primary has no lease and needs none.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 375m
         exp_samples:
@@ -469,7 +469,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 455m
         exp_samples: []
-      # Nobody leads.
+      # No Raft leader.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 465m
         exp_samples: []
@@ -481,7 +481,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 490m
         exp_samples: []
-      # The leader does not hear the witness; of four voters three are a majority.
+      # The leader cannot reach the witness; three of four voters are a bare majority.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 495m30s
         exp_samples: []
@@ -495,15 +495,15 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 520m
         exp_samples: []
-      # A member that does not lead hears nobody: that is its own trouble, and says nothing of the others.
+      # A follower reaches no other member, which implies nothing about the others.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 530m
         exp_samples: []
-      # Two voters of two: nobody was lost.
+      # Two of two voters are up: no alert.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 560m
         exp_samples: []
-      # Election after election.
+      # Repeated elections.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 591m
         exp_samples:
@@ -560,7 +560,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 745m
         exp_samples: []
-      # The replay of a standby stands still.
+      # A standby's replay stalls.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 753m30s
         exp_samples: []
@@ -572,7 +572,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 775m
         exp_samples: []
-      # Nobody confirms.
+      # No synchronous standby.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 780m30s
         exp_samples: []
@@ -584,11 +584,11 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 805m
         exp_samples: []
-      # Mode async: nobody has to.
+      # Async mode requires no synchronous standby.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 815m
         exp_samples: []
-      # One confirms of two.
+      # One of two synchronous standbys is left.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 841m
         exp_samples: []
@@ -600,7 +600,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 865m
         exp_samples: []
-      # Writes wait.
+      # Writes are blocked.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 870m
         exp_samples: []
@@ -612,11 +612,11 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 895m
         exp_samples: []
-      # A standby that hears nobody thinks that writes wait, and has a word of its own on who waits: nothing.
+      # A partitioned standby reports blocked writes and its own sync quorum: no alert.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 905m
         exp_samples: []
-      # Two roles do not wait.
+      # Two roles override synchronous_commit.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 934m
         exp_samples: []
@@ -637,7 +637,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 975m
         exp_samples: []
-      # A stranger confirmed.
+      # A non-member acknowledged commits.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 991m
         exp_samples:
@@ -646,7 +646,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1005m
         exp_samples: []
-      # WAL cannot be archived; the lag is not known as late yet.
+      # WAL archiving fails, but the lag is still below its threshold.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1021m
         exp_samples: []
@@ -682,7 +682,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1135m
         exp_samples: []
-      # A volume takes no write.
+      # A volume is unwritable.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1140m
         exp_samples: []
@@ -706,7 +706,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1210m
         exp_samples: []
-      # One slow write: nothing.
+      # One slow write: no alert.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1216m
         exp_samples: []
@@ -749,7 +749,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1450m
         exp_samples: []
-      # A failover took longer than was promised.
+      # A failover exceeded the RTO.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1455m
         exp_samples: []
@@ -761,7 +761,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1493m
         exp_samples: []
-      # The archive is further behind than was promised.
+      # The archive lag exceeds the RPO.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1495m
         exp_samples: []
@@ -773,7 +773,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1533m
         exp_samples: []
-      # The newest backup is older than was promised.
+      # The latest backup is older than backup_age.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1535m
         exp_samples: []
@@ -785,7 +785,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1573m
         exp_samples: []
-      # The newest proof is older than was promised.
+      # The latest verification is older than verification_age.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1575m
         exp_samples: []
@@ -797,7 +797,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1613m
         exp_samples: []
-      # A backup failed, and so did what was tried after it.
+      # A backup and its retries failed.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1619m
         exp_samples: []
@@ -833,7 +833,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1733m
         exp_samples: []
-      # A backup was due an hour ago, and nobody has begun it.
+      # A backup was due an hour ago and has not started.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1747m
         exp_samples: []
@@ -845,7 +845,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1773m
         exp_samples: []
-      # So was a verification.
+      # A verification was due an hour ago and has not started.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1787m
         exp_samples: []
@@ -857,7 +857,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1813m
         exp_samples: []
-      # Two segments of the archive are gone.
+      # Two segments are missing from the archive.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1815m
         exp_samples: []
@@ -869,7 +869,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1853m
         exp_samples: []
-      # A segment has two contents.
+      # A segment was archived with two different contents.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1855m
         exp_samples: []
@@ -881,7 +881,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1893m
         exp_samples: []
-      # The archive was last looked at more than an hour ago.
+      # The last archive audit was more than an hour ago.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1900m
         exp_samples: []
@@ -893,7 +893,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1933m
         exp_samples: []
-  - name: a copy of the repository that fails once, and one that goes on failing
+  - name: a repository mirror that fails once, and one that keeps failing
     interval: 1m
     input_series:
       - series: 'up{job="clusterd",instance="m1:8008"}'
@@ -926,7 +926,7 @@ tests:
               scope: main
               severity: critical
             exp_annotations:
-              description: "2 members of main have said for 30 s that they serve as primary. This must never be. It is also what two clusters of one name look like."
+              description: "2 members of main have reported being the primary for 30 s. This is either split-brain or two clusters with the same name."
               runbook_url: two-primaries.md
               summary: "Cluster main has 2 primaries"
   - name: the text of MatriarchLeaseRenewedLate
@@ -945,7 +945,7 @@ tests:
               scope: main
               severity: warning
             exp_annotations:
-              description: "m1 of main had 1.2s of its lease left, less than half. At its end PostgreSQL is stopped, however healthy it is."
+              description: "m1 (main) had only 1.2s left on its lease, less than half. If the lease expires, PostgreSQL is stopped even if it is healthy."
               runbook_url: lease-not-renewed.md
               summary: "The lease of primary m1 fell to 1.2s"
   - name: the text of MatriarchMemberNotHeard
@@ -965,9 +965,9 @@ tests:
               scope: main
               severity: warning
             exp_annotations:
-              description: "The Raft leader m2 has not heard member m3 for a minute."
+              description: "The Raft leader m2 has had no contact with member m3 for a minute."
               runbook_url: member-will-not-rejoin.md
-              summary: "m3 of main is not heard"
+              summary: "Member m3 of main is unreachable"
   - name: the text of MatriarchQuorumAtRisk
     interval: 10s
     input_series:
@@ -986,7 +986,7 @@ tests:
               scope: main
               severity: critical
             exp_annotations:
-              description: "2 voters of main are heard: when one more is lost, the primary stops within one lease, although it is healthy."
+              description: "Only 2 voters of main are reachable. If one more fails, the primary stops within one lease even if it is healthy."
               runbook_url: lost-quorum.md
               summary: "Cluster main is one voter from losing its quorum"
   - name: the text of MatriarchStandbyReceivesLate
@@ -1003,9 +1003,9 @@ tests:
               scope: main
               severity: warning
             exp_annotations:
-              description: "m3 of main has received 80MiB less than the primary has written, for 2 minutes."
+              description: "m3 (main) has lagged in receiving WAL for 2 minutes and is 80MiB behind the primary."
               runbook_url: standby-lags.md
-              summary: "Standby m3 lacks 80MiB of WAL"
+              summary: "Standby m3 has a receive lag of 80MiB"
   - name: the text of MatriarchNobodyConfirms
     interval: 10s
     input_series:
@@ -1024,9 +1024,9 @@ tests:
               scope: main
               severity: critical
             exp_annotations:
-              description: "Nobody has confirmed commits of primary m1 (main) for a minute; k is 1. If its host is lost now, writes stop until it is back."
+              description: "No standby has acknowledged commits of primary m1 (main) for a minute; k is 1. If its host fails now, writes stop until it is back."
               runbook_url: commits-not-confirmed.md
-              summary: "Commits of main are on one disk only"
+              summary: "Cluster main has no synchronous standby"
   - name: the text of MatriarchArchiveLags
     interval: 10s
     input_series:
@@ -1041,9 +1041,9 @@ tests:
               scope: main
               severity: warning
             exp_annotations:
-              description: "Commits of main from the last 10m 0s are not surely in the repository. If all members were lost now, so would they be."
+              description: "Commits in main from the last 10m 0s may not be archived yet. They would be lost if all members failed now."
               runbook_url: archive-lags.md
-              summary: "The archive of main is 10m 0s behind"
+              summary: "The WAL archive of main is 10m 0s behind"
   - name: the text of MatriarchDiskSlow
     interval: 10s
     input_series:
@@ -1059,7 +1059,7 @@ tests:
               scope: main
               severity: warning
             exp_annotations:
-              description: "Half of the durable writes of probe commit on m1 (main) took 400ms or more in the last 5 minutes."
+              description: "The median durable write of probe commit on m1 (main) took 400ms over the last 5 minutes."
               runbook_url: disk-slow-or-full.md
               summary: "Writes on m1 take 400ms (probe commit)"
   - name: the text of MatriarchDiskNearlyFull
@@ -1076,10 +1076,10 @@ tests:
               scope: main
               severity: warning
             exp_annotations:
-              description: "The data volume of m2 (main) has 1GiB free. When it is full, a primary there gives up."
+              description: "The data volume of m2 (main) has 1GiB free. A primary steps down when its volume is full."
               runbook_url: disk-slow-or-full.md
-              summary: "m2 has 1GiB free"
-  # The last has lost the other cluster; nobody misses a primary.
+              summary: "m2 has only 1GiB of free disk space"
+  # The last member has lost its upstream cluster; MatriarchNoPrimary must not fire.
   - name: a standby cluster
     interval: 30s
     input_series:
@@ -1106,9 +1106,9 @@ tests:
               scope: site_b
               severity: warning
             exp_annotations:
-              description: "b1 of site_b runs as a standby and has not streamed for 2 minutes."
+              description: "b1 (site_b) is running as a standby but has not streamed for 2 minutes."
               runbook_url: member-will-not-rejoin.md
-              summary: "Standby b1 does not stream"
+              summary: "Standby b1 is not streaming"
 
   - name: a failed check fires once, unless it is brief or has its own alert
     interval: 30s

@@ -1,13 +1,13 @@
-# A sample for Prometheus: scrape every member, load the alerts beside this file.
+# Sample Prometheus configuration: scrapes every member and loads the alerts in this directory.
 #
 #     promtool check config prometheus.yml
 #
-# Every member is a target, witnesses too: a cluster tells most about a member that it has lost through
-# the others. Nothing is discovered; a member that is not listed is not watched.
+# List every member, including witnesses, because a failed member is reported by the others. There
+# is no service discovery, so an unlisted member is not monitored.
 
 global:
-  # The shortest thing an alert waits for is 30 s; three looks fit into it. A scrape reads memory only: it
-  # asks neither PostgreSQL nor the disk.
+  # Three scrapes fit into the shortest alert delay, 30 s. A scrape reads only from memory and
+  # touches neither PostgreSQL nor the disk.
   scrape_interval: 10s
   scrape_timeout: 5s
   evaluation_interval: 10s
@@ -16,9 +16,10 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # alerts.yml knows this job by its name.
+  # alerts.yml refers to this job name.
   - job_name: clusterd
-    # metrics_path is /metrics, as everywhere; no token is needed. With security.tls_cert in clusterd.toml:
+    # The metrics path is the default, /metrics, and needs no token. If security.tls_cert is set in
+    # clusterd.toml, uncomment:
     #scheme: https
     #tls_config:
     #  ca_file: /etc/prometheus/clusterd-ca.pem
