@@ -1,5 +1,5 @@
-//! The built program against members that are fakes: which exit code, what on stdout, what on stderr,
-//! and what is sent a second time.
+//! Runs the `clusterctl` binary against fake members and checks exit codes, stdout, stderr and
+//! retries.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,18 +17,18 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
 type Progress = Pin<Box<dyn Stream<Item = Result<v1::AskProgress, Status>> + Send>>;
-/// What a fake answers to one `Ask`.
+/// A fake member's response to one `Ask`.
 type AskScript = Result<Vec<Result<v1::AskProgress, Status>>, Status>;
 
 #[derive(Clone, Default)]
 struct Fake {
-    /// Requests as they came: id and token.
+    /// The requests received, as id and token.
     asked: Arc<Mutex<Vec<(String, String)>>>,
-    /// Answers to `Ask`, first one first.
+    /// The responses to `Ask`, in order.
     scripts: Arc<Mutex<Vec<AskScript>>>,
     status: v1::Status,
     is_deaf: bool,
-    /// It can reach no leader, and so proposes nothing.
+    /// The member cannot reach a leader, so proposals fail.
     is_alone: bool,
 }
 
@@ -147,7 +147,7 @@ impl Admin for Fake {
         let id = request.into_inner().request_id;
         self.asked.lock().expect("not poisoned").push((id, bearer));
         let mut scripts = self.scripts.lock().expect("not poisoned");
-        assert!(!scripts.is_empty(), "asked more often than expected");
+        assert!(!scripts.is_empty(), "more requests than scripted responses");
         let script = scripts.remove(0)?;
         Ok(Response::new(Box::pin(tokio_stream::iter(script))))
     }
@@ -361,7 +361,7 @@ async fn serve_with(mut server: tonic::transport::Server, fake: Fake) -> SocketA
     address
 }
 
-/// An address where nobody listens.
+/// Returns an address on which nothing listens.
 async fn nobody() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0")
         .await
@@ -370,7 +370,7 @@ async fn nobody() -> SocketAddr {
         .expect("an address")
 }
 
-async fn clusterctl(endpoints: &[SocketAddr], token: Option<&str>, words: &[&str]) -> Output {
+async fn clusterctl(endpoints: &[SocketAddr], token: Option<&str>, args: &[&str]) -> Output {
     let program = PathBuf::from(env!("CARGO_BIN_EXE_clusterctl"));
     let list: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
     let mut command = tokio::process::Command::new(program);
@@ -378,7 +378,7 @@ async fn clusterctl(endpoints: &[SocketAddr], token: Option<&str>, words: &[&str
         .env_clear()
         .env("HOME", "/nonexistent")
         .env("CLUSTERCTL_ENDPOINTS", list.join(","))
-        .args(words)
+        .args(args)
         .stdin(std::process::Stdio::null())
         .kill_on_drop(true);
     if let Some(token) = token {
@@ -399,9 +399,9 @@ fn step(step: v1::RequestStep, text: &str) -> Result<v1::AskProgress, Status> {
 }
 
 fn assert_ended(output: &Output, code: i32, stderr: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{said}");
-    assert!(said.contains(stderr), "`{stderr}` in `{said}`");
+    let actual = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{actual}");
+    assert!(actual.contains(stderr), "`{stderr}` in `{actual}`");
 }
 
 fn stdout(output: &Output) -> String {
@@ -436,7 +436,7 @@ async fn any_member_that_answers_will_do() {
 #[tokio::test]
 async fn nobody_there_is_exit_code_4() {
     let output = clusterctl(&[nobody().await], None, &["status"]).await;
-    assert_ended(&output, 4, "no member answered");
+    assert_ended(&output, 4, "no member responded");
     assert!(output.stdout.is_empty());
 }
 
@@ -468,7 +468,7 @@ async fn a_dangerous_verb_without_terminal_and_yes_is_a_usage_error() {
         vec!["members", "remove", "n2"],
         vec!["local", "leave"],
     ] {
-        // Nobody listens: the question comes before anything is sent.
+        // The endpoint is down, which shows that the confirmation comes before any request.
         let output = clusterctl(&[nobody().await], Some("right"), &words).await;
         assert_ended(&output, 2, "--yes");
     }
@@ -524,8 +524,8 @@ async fn a_time_makes_a_schedule_of_it_and_now_does_not() {
     let asked = fake.asked();
     assert_eq!(asked.len(), 5, "{asked:?}");
     assert!(asked[1].0.contains(r#"to: "n2""#), "{}", asked[1].0);
-    for (place, member) in [(2, "n2"), (3, "n3")] {
-        let what = &asked[place].0;
+    for (index, member) in [(2, "n2"), (3, "n3")] {
+        let what = &asked[index].0;
         for words in [
             &format!(r#"member: "{member}", role: "replica""#),
             "limit_ms: 300000",
@@ -544,12 +544,12 @@ async fn what_is_scheduled_is_flushed_in_either_order_of_words() {
     for words in [["flush", "restart", "n2"], ["flush", "n2", "restart"]] {
         let output = clusterctl(&[address], Some("right"), &words).await;
         assert_ended(&output, 0, "");
-        assert!(stdout(&output).starts_with("Taken back"), "{words:?}");
+        assert!(stdout(&output).starts_with("Cancelled"), "{words:?}");
     }
     let none = clusterctl(&[address], Some("right"), &["flush", "switchover"]).await;
     assert_ended(&none, 3, "no switchover is scheduled");
     let usage = clusterctl(&[address], Some("right"), &["flush", "restart"]).await;
-    assert_ended(&usage, 2, "which member");
+    assert_ended(&usage, 2, "requires at least one member name");
     assert_eq!(fake.asked().len(), 3);
 }
 
@@ -576,17 +576,17 @@ async fn maintenance_is_begun_when_no_rule_names_the_member_any_more() {
     let spared = run(&["on", "n2", "--for", "2h", "--reason", "a new disk"]).await;
     assert_ended(&spared, 0, "");
     assert!(
-        stdout(&spared).starts_with("n2 may be taken away until "),
+        stdout(&spared).starts_with("n2 is safe to stop until "),
         "{}",
         stdout(&spared)
     );
     let needed = run(&["on", "n3", "--timeout", "1s"]).await;
-    assert_ended(&needed, 5, "commits may be confirmed by n3 (rule 4)");
+    assert_ended(&needed, 5, "n3 may still acknowledge commits (sync quorum 4)");
     let primary = run(&["on", "n1"]).await;
     assert_ended(&primary, 3, "n1 is the primary");
     let ended = run(&["off", "n2"]).await;
     assert_ended(&ended, 0, "");
-    assert_eq!(stdout(&ended), "Ended: maintenance of n2\n");
+    assert_eq!(stdout(&ended), "Ended maintenance of n2\n");
     let dry = run(&["on", "n2", "--force", "--dry-run"]).await;
     assert_ended(&dry, 0, "");
     assert!(stdout(&dry).contains("Nothing was changed"));
@@ -626,7 +626,7 @@ async fn members_that_are_not_as_wanted_are_left_out_of_a_restart() {
         (
             &["--pg-version", "15.21"],
             2,
-            "n2 does not run a version below 15.21",
+            "n2 does not run a version older than 15.21",
         ),
         (
             &["--role", "standby_leader"],
@@ -805,7 +805,7 @@ async fn data_is_on_stdout_alone() {
 async fn a_unit_whose_daemon_is_gone_has_nothing_to_leave() {
     let words = ["local", "leave", "--unit", "clusterd.service"];
     let output = clusterctl(&[nobody().await], None, &words).await;
-    assert_ended(&output, 0, "nothing to hand over");
+    assert_ended(&output, 0, "already exited; skipping the switchover");
 }
 
 #[tokio::test]
@@ -834,12 +834,12 @@ async fn tls_is_spoken_only_with_members_that_prove_who_they_are() {
     let output = clusterctl(&[address], None, &["--tls-ca", &right, "dsn"]).await;
     assert_ended(&output, 0, "");
     let output = clusterctl(&[address], None, &["--tls-ca", &wrong, "dsn"]).await;
-    assert_ended(&output, 4, "no member answered");
+    assert_ended(&output, 4, "no member responded");
     let output = clusterctl(&[address], None, &["dsn"]).await;
-    assert_ended(&output, 4, "no member answered");
+    assert_ended(&output, 4, "no member responded");
 }
 
-/// Names and texts in a bundle.
+/// Returns the path and contents of every file in a bundle.
 fn unpacked(file: &std::path::Path) -> Vec<(String, String)> {
     use std::io::Read as _;
     let file = std::fs::File::open(file).expect("written");
@@ -885,7 +885,7 @@ async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
     };
 
     let output = made(Some("right"), "one.tar.zst").await;
-    assert_ended(&output, 0, "n2 did not answer");
+    assert_ended(&output, 0, "n2 did not respond");
     let mode = std::fs::metadata(path("one.tar.zst"))
         .expect("there")
         .permissions();
@@ -910,14 +910,14 @@ async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
     assert_eq!(found[6].1, "the token is ***, and it leaked");
 
     let output = made(None, "two.tar.zst").await;
-    assert_ended(&output, 0, "config, log and control data are missing");
+    assert_ended(&output, 0, "could not collect configuration, log and control data");
     assert_eq!(unpacked(&path("two.tar.zst")).len(), 5);
 
     let again = made(Some("right"), "one.tar.zst").await;
-    assert_ended(&again, 2, "exists already");
-    assert_ended(&made(None, "one.zip").await, 2, "ends in .tar.zst");
+    assert_ended(&again, 2, "already exists");
+    assert_ended(&made(None, "one.zip").await, 2, "must end in .tar.zst");
     let output = clusterctl(&[gone], None, &["bundle"]).await;
-    assert_ended(&output, 4, "no member answered");
+    assert_ended(&output, 4, "no member responded");
 }
 
 #[tokio::test]
@@ -941,9 +941,9 @@ async fn versions_are_those_of_this_tool_and_of_every_member() {
     })
     .await;
     let output = clusterctl(&[good], None, &["version", "-o", "tsv"]).await;
-    let said = stdout(&output);
-    assert!(said.contains(&format!("clusterctl\t{own}")), "{said}");
-    assert!(said.contains("n1\t0.0.9\t15.19"), "{said}");
+    let text = stdout(&output);
+    assert!(text.contains(&format!("clusterctl\t{own}")), "{text}");
+    assert!(text.contains("n1\t0.0.9\t15.19"), "{text}");
 }
 
 #[tokio::test]
@@ -975,7 +975,7 @@ async fn what_is_watched_is_shown_again_until_it_is_interrupted() {
         .expect("shown twice");
     assert!(
         watching.try_wait().expect("a child").is_none(),
-        "it goes on"
+        "the watch must keep running"
     );
 }
 

@@ -1,5 +1,5 @@
-//! Golden output: every help text, and every table from fixed data. What an operator sees changes only
-//! when somebody wants it to: `UPDATE_GOLDEN=1 cargo test -p clusterctl` rewrites the files.
+//! Golden tests of every help text and of every table, rendered from fixed data. After an intended
+//! change, `UPDATE_GOLDEN=1 cargo test -p clusterctl` rewrites the files.
 
 use std::path::Path;
 
@@ -184,7 +184,7 @@ fn rule(id: u64, k: u32, members: &[&str]) -> v1::Rule {
     }
 }
 
-/// Mode sync; n2 confirms, n3 is about to join and says why it does not yet.
+/// Mode sync: n2 is a synchronous standby, and n3 is in a proposed quorum that is not active yet.
 fn in_sync() -> v1::Status {
     let mut status = calm();
     status.mode = "sync".to_owned();
@@ -217,7 +217,7 @@ fn in_sync() -> v1::Status {
     status
 }
 
-/// Mode sync, and the primary is gone with a standby: nobody may be promoted.
+/// Mode sync: the primary and one standby are lost, so failover is blocked.
 fn two_lost() -> v1::Status {
     let mut status = in_sync();
     status.primary = String::new();
@@ -254,7 +254,8 @@ fn two_lost() -> v1::Status {
     status
 }
 
-/// The primary is gone, a switchover failed before, it is paused, a standby is being cloned.
+/// The primary is lost, a switchover has failed, the cluster is paused, and a standby is being
+/// cloned.
 fn bad_night() -> v1::Status {
     let mut status = calm();
     status.primary = String::new();
@@ -322,7 +323,7 @@ fn bad_night() -> v1::Status {
     status
 }
 
-/// A switchover and a restart are to come.
+/// A switchover and a restart are scheduled.
 fn planned() -> v1::Status {
     let schedule = |id: &str, text: &str, work| v1::Schedule {
         id: id.to_owned(),
@@ -454,7 +455,7 @@ fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
 #[test]
 fn status_says_what_keeps_wal_from_the_repository_and_since_when() {
     let mut status = calm();
-    let archive = status.members[0].archive.as_mut().expect("it has one");
+    let archive = status.members[0].archive.as_mut().expect("an archive status");
     archive.waiting = 40;
     archive.failure = "could not store `1/wal/00000007`: no space".to_owned();
     archive.failing_since_unix_ms = Some(NOW - 600_000);
@@ -463,7 +464,7 @@ fn status_says_what_keeps_wal_from_the_repository_and_since_when() {
     let line = line.expect("a line on the archive");
     for part in [
         "(12.0 s ago)",
-        "FAILS for 10 min, 40 files wait",
+        "FAILING for 10 min, 40 files waiting",
         "no space",
     ] {
         assert!(line.contains(part), "{part}: {line}");
@@ -514,17 +515,17 @@ fn status_says_how_scheduled_backups_stand_and_why_one_failed() {
         "{fine}"
     );
     assert!(
-        !fine.contains("FAILED") && !fine.contains("takes one"),
+        !fine.contains("FAILED") && !fine.contains("taking a backup"),
         "{fine}"
     );
     let running = line(with(&open));
     assert!(
-        running.ends_with("; n3 takes one since 12.0 s"),
+        running.ends_with("; n3 has been taking a backup for 12.0 s"),
         "{running}"
     );
     let bad = line(with(&failed));
     assert!(
-        bad.ends_with("; attempt 2 of n3 FAILED 3.0 s ago: no space"),
+        bad.ends_with("; attempt 2 on n3 FAILED 3.0 s ago: no space"),
         "{bad}"
     );
     let none = line(v1::ScheduledBackups {
@@ -532,7 +533,7 @@ fn status_says_how_scheduled_backups_stand_and_why_one_failed() {
         ..with(&open)
     });
     assert!(
-        none.contains("none is stored by the schedule yet"),
+        none.contains("no scheduled backup has completed yet"),
         "{none}"
     );
 }
@@ -562,29 +563,29 @@ fn overview_says_of_each_member_why_it_is_not_consistent() {
     assert_golden("overview.txt", &in_every_format(&calm));
     assert_eq!(calm.data["is_consistent"], true);
     let others = [bad_night(), two_lost(), v1::Status::default()].map(of);
-    assert!(others.iter().all(|it| it.data["is_consistent"] == false));
-    let texts = others.map(|it| it.human);
+    assert!(others.iter().all(|report| report.data["is_consistent"] == false));
+    let texts = others.map(|report| report.human);
     assert_golden("overview_bad_nights.txt", &texts.join("\n"));
 }
 
-/// Each single thing that makes a good member doubtful.
+/// Tests each condition that alone makes a healthy member inconsistent.
 #[test]
 fn one_thing_wrong_is_enough_to_be_inconsistent() {
     type Change = fn(&mut v1::MemberStatus);
     let changes: [(&str, Change); 5] = [
-        ("last heard", |it| it.report_age_ms = Some(60_000)),
-        ("has not been heard", |it| it.report_age_ms = None),
-        ("is on timeline", |it| it.timeline = Some(1)),
-        ("does not follow", |it| it.follows_epoch = Some(1)),
-        ("its PostgreSQL is", |it| it.state = "starting".to_owned()),
+        ("last seen 60 s ago", |member| member.report_age_ms = Some(60_000)),
+        ("has not reported yet", |member| member.report_age_ms = None),
+        ("on timeline 1, but the cluster is on", |member| member.timeline = Some(1)),
+        ("not following epoch", |member| member.follows_epoch = Some(1)),
+        ("PostgreSQL is starting", |member| member.state = "starting".to_owned()),
     ];
-    for (words, change) in changes {
+    for (expected, change) in changes {
         let mut status = calm();
-        let standbys = |it: &&mut v1::MemberStatus| it.role() == v1::Role::Standby;
+        let standbys = |member: &&mut v1::MemberStatus| member.role() == v1::Role::Standby;
         change(status.members.iter_mut().find(standbys).expect("a standby"));
         let report = overview::report(&StatusView::from(&status), Paint::plain());
-        assert!(report.human.contains(words), "{words}: {}", report.human);
-        assert_eq!(report.data["is_consistent"], false, "{words}");
+        assert!(report.human.contains(expected), "{expected}: {}", report.human);
+        assert_eq!(report.data["is_consistent"], false, "{expected}");
     }
 }
 
@@ -598,15 +599,15 @@ fn objective(
     v1::Objective {
         name: name.to_owned(),
         limit_ms,
-        measured_ms: measured.map(|it| it.0),
-        at_unix_ms: measured.map(|it| it.1),
+        measured_ms: measured.map(|pair| pair.0),
+        at_unix_ms: measured.map(|pair| pair.1),
         of: of.to_owned(),
         verdict: verdict.to_owned(),
         since_unix_ms: None,
     }
 }
 
-/// Everything is promised and kept, and every schedule has been followed.
+/// All recovery objectives are met, and every scheduled job has run.
 fn proven() -> v1::Status {
     let found = v1::Verification {
         verdict: "SUCCESSFUL".to_owned(),
@@ -721,10 +722,10 @@ fn dr_status_says_what_is_kept_what_is_not_and_since_when() {
         never,
         "breached",
     );
-    let runs = bad.verifications.as_mut().expect("it has some");
+    let runs = bad.verifications.as_mut().expect("scheduled verifications");
     runs.newest_stored = None;
     let run = runs.newest.as_mut().expect("one");
-    let found = run.verification.as_mut().expect("what it found");
+    let found = run.verification.as_mut().expect("a verification result");
     found.verdict = "FAILED".to_owned();
     found.problems = vec!["`base.tar.zst` is damaged".to_owned()];
     run.failure = "FAILED: `base.tar.zst` is damaged".to_owned();
@@ -737,7 +738,7 @@ fn dr_status_says_what_is_kept_what_is_not_and_since_when() {
     assert_eq!(judged.data["is_kept"], false);
     let shown = status::render(&StatusView::from(&bad), None, NOW, Paint::plain()).human;
     for part in [
-        "NOT kept: backup-age since 2026-11-21 23:00:00 UTC (1 h); NOT kept: verification-age",
+        "BREACHED: backup-age since 2026-11-21 23:00:00 UTC (1 h); BREACHED: verification-age",
         "FAILED 10 min ago: FAILED: `base.tar.zst` is damaged",
         "Deleted 12 objects",
     ] {
@@ -747,7 +748,7 @@ fn dr_status_says_what_is_kept_what_is_not_and_since_when() {
 
     let nothing = of(&calm());
     assert!(
-        nothing.human.contains("Nothing is promised"),
+        nothing.human.contains("No recovery objectives are set"),
         "{}",
         nothing.human
     );
@@ -817,8 +818,8 @@ fn snapshots_in_every_format() {
     let reply = snapshots();
     let list = snapshot::list(&reply, Paint::plain());
     assert_golden("snapshot_list.txt", &in_every_format(&list));
-    let texts = reply.snapshots.iter().map(|it| {
-        let status = snapshot::status(it, Paint::plain());
+    let texts = reply.snapshots.iter().map(|entry| {
+        let status = snapshot::status(entry, Paint::plain());
         in_every_format(&status)
     });
     assert_golden("snapshot_status.txt", &texts.collect::<String>());
@@ -863,9 +864,9 @@ fn status_in_mode_sync_says_who_confirms_and_why_the_others_do_not() {
         found.writes_wait = true;
     }
     let text = status::render(&StatusView::from(&waits), None, NOW, Paint::plain()).human;
-    assert!(text.contains("nobody confirms: WRITES WAIT"), "{text}");
+    assert!(text.contains("none acknowledges: WRITES ARE BLOCKED"), "{text}");
     assert!(
-        text.contains("does not confirm: has confirmed nothing for 1.2 s"),
+        text.contains("not synchronous: has confirmed nothing for 1.2 s"),
         "{text}"
     );
 }
@@ -943,17 +944,17 @@ fn settings_in_every_format() {
     let history = revisions::history(&reply, Paint::plain());
     let against = |from, to| revisions::diff(&reply, &Diff { from, to });
     let diff = against(0, Some(42)).expect("both are kept");
-    let same = against(42, Some(42)).expect("it is kept");
-    let all = [history, diff, same].map(|it| in_every_format(&it));
+    let same = against(42, Some(42)).expect("the revision is kept");
+    let all = [history, diff, same].map(|report| in_every_format(&report));
     assert_golden("settings_revisions.txt", &all.concat());
-    let stop = against(7, None).expect_err("not kept");
-    assert_eq!(stop.text, "revision 7 is not kept (0, 42)");
+    let error = against(7, None).expect_err("not kept");
+    assert_eq!(error.text, "revision 7 is not available (retained revisions: 0, 42)");
     let text = edit::text(&reply);
-    let read = edit::assignments(&text).expect("what is shown is read");
+    let read = edit::assignments(&text).expect("the displayed text parses");
     let of_member: Vec<&str> = read
         .iter()
-        .filter(|it| it.member == "n3")
-        .map(|it| it.key.as_str())
+        .filter(|assignment| assignment.member == "n3")
+        .map(|assignment| assignment.key.as_str())
         .collect();
     assert_eq!(of_member, ["nosync", "parameters.work_mem"]);
     assert_eq!(read.len(), reply.rows.len());
@@ -989,10 +990,10 @@ fn assignments_are_keys_and_values_and_everything_else_is_told_at_once() {
         .map(|one| (one.key.as_str(), one.value.as_str(), one.member.as_str()))
         .collect();
     assert_eq!(shown, [("sync_priority", "3", "n2"), ("nosync", "", "n2")]);
-    let stop = settings::assignments(&set(&["mode", "=sync", "k=1"])).expect_err("refused");
-    assert_eq!(stop.kind, clusterctl::exit::Kind::Usage);
+    let error = settings::assignments(&set(&["mode", "=sync", "k=1"])).expect_err("refused");
+    assert_eq!(error.kind, clusterctl::exit::Kind::Usage);
     assert_eq!(
-        stop.text,
+        error.text,
         "`mode` is not KEY=VALUE; `=sync` is not KEY=VALUE"
     );
 }
@@ -1040,7 +1041,7 @@ fn a_failover_says_what_is_at_risk() {
     let view = StatusView::from(&bad_night());
     let text = requests::at_risk(&view, "n2");
     assert!(
-        text.contains("received everything") && text.contains("8.4 s ago"),
+        text.contains("received all WAL") && text.contains("8.4 s ago"),
         "{text}"
     );
     assert!(requests::at_risk(&view, "n9").contains("no member n9"));
@@ -1065,14 +1066,14 @@ fn wait_knows_what_is_missing() {
         "n1 streaming",
         "n3 streaming",
         "4 voters",
-        "long work on n3",
+        "operation in progress on n3",
     ] {
         assert!(
             missing.iter().any(|text| text.contains(part)),
             "{part} in {missing:?}"
         );
     }
-    // A standby that still streams in an older epoch is not streaming.
+    // A standby that still follows an older epoch does not count as streaming.
     let mut stale = calm();
     stale.members[1].follows_epoch = Some(3);
     let streaming = Wait {
@@ -1088,7 +1089,7 @@ fn wait_knows_what_is_missing() {
     };
     assert_eq!(
         wait::unmet(&StatusView::from(&calm()), &other),
-        ["n2 as primary (it is n1)".to_owned()]
+        ["n2 as primary (current primary: n1)".to_owned()]
     );
 }
 
@@ -1104,13 +1105,13 @@ fn colours_are_only_added_never_needed() {
     );
 }
 
-/// A command's own argument of the same name would be read as the global one, of another type: a crash
-/// at every use of the command.
+/// A subcommand argument with the name of a global one would be read as the global one, with
+/// another type, and panic on every use.
 #[test]
 fn no_command_has_an_argument_named_like_a_global_one() {
     fn walk(command: &clap::Command, taken: &[String], found: &mut Vec<String>) {
         for below in command.get_subcommands() {
-            let own = below.get_arguments().map(|it| it.get_id().to_string());
+            let own = below.get_arguments().map(|argument| argument.get_id().to_string());
             found.extend(
                 own.filter(|id| taken.contains(id))
                     .map(|id| format!("{} --{id}", below.get_name())),
@@ -1119,8 +1120,8 @@ fn no_command_has_an_argument_named_like_a_global_one() {
         }
     }
     let all = Arguments::command();
-    let global = all.get_arguments().filter(|it| it.is_global_set());
-    let global: Vec<String> = global.map(|it| it.get_id().to_string()).collect();
+    let global = all.get_arguments().filter(|argument| argument.is_global_set());
+    let global: Vec<String> = global.map(|argument| argument.get_id().to_string()).collect();
     assert!(global.contains(&"output".to_owned()), "{global:?}");
     let mut found = Vec::new();
     walk(&all, &global, &mut found);

@@ -1,5 +1,5 @@
-//! A Patroni file and what becomes of it: the config, the secrets beside it, and everything that is not
-//! carried over, each with what to do.
+//! Tests the import of a Patroni file: the generated configuration, the secret files, and the
+//! report of settings that are not carried over.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -48,7 +48,7 @@ fn a_file_becomes_a_config_and_nothing_is_dropped_in_silence() {
     ] {
         let folder = tempfile::tempdir().expect("a folder");
         let args = args(folder.path(), dynamic);
-        let report = run(&args).expect("it will do");
+        let report = run(&args).expect("the import succeeds");
         let read = |name: &str| fs::read_to_string(args.folder.join(name)).expect("written");
         let (config, left) = (read("clusterd.toml"), read("not-carried-over.txt"));
         golden(&format!("{name}.toml"), &config);
@@ -71,7 +71,7 @@ fn a_file_becomes_a_config_and_nothing_is_dropped_in_silence() {
         assert_eq!(mode("replication-password"), 0o600);
         assert!(
             run(&args).is_err(),
-            "a folder that is there is not written into"
+            "an existing directory must not be written to"
         );
     }
 }
@@ -84,20 +84,20 @@ fn what_will_not_do_is_told_at_once_and_nothing_is_written() {
     let mut bad = args(folder.path(), None);
     bad.file = file;
     bad.members = vec!["db2=10.0.0.2".to_owned()];
-    let stop = run(&bad).expect_err("much is missing");
-    for words in [
+    let error = run(&bad).expect_err("required keys are missing");
+    for expected in [
         "scope: missing",
-        "`pg-1` is not among --members",
+        "`pg-1` is not listed in --members",
         "postgresql.data_dir: missing",
         "postgresql.bin_dir: missing",
         "postgresql.authentication.replication.password: missing",
-        "`port` is no port",
+        "`port` is not a valid port",
     ] {
-        assert!(stop.text.contains(words), "{words} in {}", stop.text);
+        assert!(error.text.contains(expected), "{expected} in {}", error.text);
     }
     bad.members = ["db1", "a=", "b=h", "b=i"].map(str::to_owned).to_vec();
     bad.file = folder.path().join("nowhere.yml");
-    let stop = run(&bad).expect_err("nothing of it will do");
-    assert_eq!(stop.text.lines().count(), 4, "{}", stop.text);
+    let error = run(&bad).expect_err("every argument is invalid");
+    assert_eq!(error.text.lines().count(), 4, "{}", error.text);
     assert!(!bad.folder.exists());
 }

@@ -1,4 +1,5 @@
-//! The history as a stream, by gRPC and HTTP, and the page's document, over a hand-made board.
+//! Tests the event stream (gRPC and HTTP) and the web UI's state document against a synthetic
+//! `LocalStatus`.
 
 mod edges;
 
@@ -29,7 +30,7 @@ async fn channel(running: &Running) -> Channel {
     endpoint.connect().await.expect("listening")
 }
 
-/// Adds events to the history of `world`, one a log entry.
+/// Appends `count` events to the history of `world`, one per log entry.
 fn happen(world: &World, count: usize) {
     let mut board = (*world.now()).clone();
     let mut state = (*board.state).clone();
@@ -49,12 +50,12 @@ fn happen(world: &World, count: usize) {
 }
 
 async fn next(stream: &mut Streaming<v1::FollowEventsReply>) -> Option<Told> {
-    let told = tokio::time::timeout(LIMIT, stream.message()).await;
-    told.expect("in time").expect("no error")?.told
+    let reply = tokio::time::timeout(LIMIT, stream.message()).await;
+    reply.expect("in time").expect("no error")?.told
 }
 
-fn index(told: &Told) -> u64 {
-    match told {
+fn index(reply: &Told) -> u64 {
+    match reply {
         Told::Event(event) => event.index,
         Told::Forgotten(_) => 0,
     }
@@ -70,7 +71,7 @@ async fn a_follower_goes_on_where_it_was_without_gap_or_twin() {
         .state
         .history
         .iter()
-        .map(|it| it.index)
+        .map(|entry| entry.index)
         .collect();
     let all = v1::FollowEventsRequest {
         stops_at_end: true,
@@ -78,20 +79,20 @@ async fn a_follower_goes_on_where_it_was_without_gap_or_twin() {
     };
     let mut stream = client.follow(all).await.expect("open").into_inner();
     let mut seen = Vec::new();
-    while let Some(told) = next(&mut stream).await {
-        seen.push(index(&told));
+    while let Some(reply) = next(&mut stream).await {
+        seen.push(index(&reply));
     }
     assert_eq!(seen, wanted);
 
-    // Cut off in the middle, and on at another connection.
+    // Disconnect in the middle and resume on another stream.
     let from = |after| v1::FollowEventsRequest {
         after: Some(after),
         ..Default::default()
     };
     let first = from(wanted[1]);
     let mut stream = client.follow(first).await.expect("open").into_inner();
-    let told = next(&mut stream).await.expect("an event");
-    assert_eq!(index(&told), wanted[2]);
+    let reply = next(&mut stream).await.expect("an event");
+    assert_eq!(index(&reply), wanted[2]);
     drop(stream);
     let second = from(wanted[2]);
     let mut stream = client.follow(second).await.expect("open").into_inner();
@@ -101,7 +102,7 @@ async fn a_follower_goes_on_where_it_was_without_gap_or_twin() {
     }
     assert_eq!(seen, wanted[2..]);
 
-    // What happens meanwhile comes by itself, with who did it.
+    // New events are pushed, and name their actor.
     happen(&world, 2);
     let who = async |stream: &mut _| match next(stream).await {
         Some(Told::Event(event)) => (event.what, event.who),
@@ -119,37 +120,37 @@ async fn what_is_forgotten_is_said() {
     happen(&world, HISTORY_KEPT + 10);
     let followers = Followers::new(world.board.subscribe());
     let oldest = world.now().state.history[0].index;
-    let told = async |start| {
-        let stream = followers.follow(start, true).expect("a place");
-        let told: Vec<_> = stream.collect().await;
-        told.into_iter()
-            .map(|it| it.expect("told"))
+    let events = async |start| {
+        let stream = followers.follow(start, true).expect("a free follower slot");
+        let events: Vec<_> = stream.collect().await;
+        events.into_iter()
+            .map(|event| event.expect("told"))
             .collect::<Vec<_>>()
     };
-    let late = told(Start::After(2)).await;
+    let late = events(Start::After(2)).await;
     let gap = v1::Forgotten { after: 2, oldest };
     assert_eq!(late[0], Told::Forgotten(gap));
     assert_eq!(index(&late[1]), oldest);
     assert_eq!(late.len(), HISTORY_KEPT + 1);
-    let in_time = told(Start::After(oldest)).await;
+    let in_time = events(Start::After(oldest)).await;
     assert_eq!(index(&in_time[0]), oldest + 1);
     assert_eq!(in_time.len(), HISTORY_KEPT - 1);
-    assert_eq!(told(Start::Newest(3)).await.len(), 3);
+    assert_eq!(events(Start::Newest(3)).await.len(), 3);
 }
 
 #[tokio::test]
 async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
     let world = World::new(board("a", primary()));
     happen(&world, 200);
-    let patience = Duration::from_millis(50);
-    let followers = Followers::new(world.board.subscribe()).with_patience(patience);
+    let timeout = Duration::from_millis(50);
+    let followers = Followers::new(world.board.subscribe()).with_patience(timeout);
     let mut slow: Vec<_> = (0..MOST_FOLLOWERS)
-        .map(|_| followers.follow(Start::After(0), false).expect("a place"))
+        .map(|_| followers.follow(Start::After(0), false).expect("a free follower slot"))
         .collect();
     let full = followers.follow(Start::After(0), false).err();
-    let full = full.expect("all places are taken");
-    assert!(full.contains("64 follow"), "{full}");
-    // Nobody reads, so all lose their places, and another gets one.
+    let full = full.expect("all follower slots are taken");
+    assert!(full.contains("limit of 64 event subscribers"), "{full}");
+    // No follower reads, so all are disconnected and a slot becomes free.
     let free = async {
         loop {
             match followers.follow(Start::Newest(1), false) {
@@ -159,12 +160,12 @@ async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
         }
     };
     let fast = tokio::time::timeout(LIMIT, free).await;
-    let mut fast = fast.expect("a place becomes free");
+    let mut fast = fast.expect("a follower slot becomes free");
     assert!(fast.next().await.expect("an event").is_ok());
-    let mut told: Vec<_> = slow.remove(0).collect().await;
-    let last = told.pop().expect("something").expect_err("why it ended");
+    let mut events: Vec<_> = slow.remove(0).collect().await;
+    let last = events.pop().expect("something").expect_err("the reason for the disconnect");
     assert!(last.contains("too slow"), "{last}");
-    assert!(told.len() < 200 && told.iter().all(Result::is_ok));
+    assert!(events.len() < 200 && events.iter().all(Result::is_ok));
 }
 
 #[tokio::test]
@@ -175,15 +176,15 @@ async fn grpc_says_when_all_places_are_taken() {
     let request = v1::FollowEventsRequest::default();
     let mut held = Vec::new();
     for _ in 0..MOST_FOLLOWERS {
-        held.push(client.follow(request).await.expect("a place"));
+        held.push(client.follow(request).await.expect("a free follower slot"));
     }
-    let error = client.follow(request).await.expect_err("no place");
+    let error = client.follow(request).await.expect_err("no free follower slot");
     assert_eq!(error.code(), Code::ResourceExhausted);
-    let answer = read_until(running.http, "/events", "", "follow this member").await;
+    let answer = read_until(running.http, "/events", "", "event subscribers").await;
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
 }
 
-/// What is answered until `wanted` has come.
+/// Sends a GET request and reads the response until it contains `wanted`.
 async fn read_until(to: SocketAddr, path: &str, header: &str, wanted: &str) -> String {
     let mut stream = TcpStream::connect(to).await.expect("listening");
     let text = format!("GET {path} HTTP/1.1\r\nHost: x\r\n{header}\r\n");
@@ -217,11 +218,11 @@ async fn server_sent_events_carry_their_index_and_go_on_after_the_last_one() {
     let seen = read_until(running.http, "/events?limit=9", &header, "\"paused\"").await;
     let ids: Vec<&str> = seen
         .lines()
-        .filter_map(|it| it.strip_prefix("id: "))
+        .filter_map(|line| line.strip_prefix("id: "))
         .collect();
-    let wanted = [last.index, last.index + 1].map(|it| it.to_string());
-    assert!(ids.iter().zip(&wanted).all(|(id, it)| id == it), "{seen}");
-    let mut data = seen.lines().filter_map(|it| it.strip_prefix("data: "));
+    let wanted = [last.index, last.index + 1].map(|index| index.to_string());
+    assert!(ids.iter().zip(&wanted).all(|(id, index)| id == index), "{seen}");
+    let mut data = seen.lines().filter_map(|line| line.strip_prefix("data: "));
     let event: Value = serde_json::from_str(data.next_back().expect("an event")).expect("JSON");
     let names = [
         "index", "time", "what", "member", "epoch", "timeline", "lsn", "reason", "who",
@@ -232,7 +233,7 @@ async fn server_sent_events_carry_their_index_and_go_on_after_the_last_one() {
     assert_eq!(event["who"], "ann@db1: a test");
 
     for header in ["Last-Event-ID: soon\r\n", "Last-Event-ID: -1\r\n"] {
-        let seen = read_until(running.http, "/events", header, "a number is expected").await;
+        let seen = read_until(running.http, "/events", header, "must be numbers").await;
         assert!(seen.starts_with("HTTP/1.1 400"), "{seen}");
     }
 }
@@ -245,7 +246,7 @@ async fn get(running: &Running, path: &str) -> (String, String) {
     let reading = stream.read_to_string(&mut seen);
     let read = tokio::time::timeout(LIMIT, reading).await;
     read.expect("in time").expect("text");
-    let (head, body) = seen.split_once("\r\n\r\n").expect("a whole answer");
+    let (head, body) = seen.split_once("\r\n\r\n").expect("a complete response");
     (head.to_owned(), body.to_owned())
 }
 
@@ -256,7 +257,7 @@ async fn the_page_is_one_document_that_runs_nothing_else() {
     let (head, page) = get(&running, "/ui").await;
     assert!(head.starts_with("HTTP/1.0 200"), "{head}");
     let nonce = head.split("script-src 'nonce-").nth(1);
-    let nonce = nonce.and_then(|it| it.split('\'').next()).expect("a nonce");
+    let nonce = nonce.and_then(|rest| rest.split('\'').next()).expect("a nonce");
     assert_eq!(page.matches(&format!("nonce=\"{nonce}\"")).count(), 2);
     assert!(
         head.contains("default-src 'none'") && !head.contains("unsafe"),
@@ -272,7 +273,7 @@ async fn the_page_is_one_document_that_runs_nothing_else() {
     let (again, _) = get(&running, "/ui/").await;
     assert!(
         again.contains("nonce-") && !again.contains(nonce),
-        "used once"
+        "the nonce must not be reused"
     );
     let (head, _) = get(&running, "/ui/nothing").await;
     assert!(head.starts_with("HTTP/1.0 404"), "{head}");
@@ -308,7 +309,7 @@ async fn the_pages_document_tells_what_status_tells_and_keeps_what_is_not_for_al
         let lines = seen["members"][member]["why"].as_array().expect("lines");
         let codes = lines
             .iter()
-            .map(|it| it["code"].as_str().unwrap_or_default());
+            .map(|line| line["code"].as_str().unwrap_or_default());
         codes.map(ToOwned::to_owned).collect()
     };
     assert_eq!(codes(&seen, 0), ["is-primary", "does"]);
@@ -321,23 +322,23 @@ async fn the_pages_document_tells_what_status_tells_and_keeps_what_is_not_for_al
         assert!(!seen.to_string().contains(hidden), "{hidden} in {seen}");
     }
 
-    // Nothing was heard for longer than a lease.
+    // No update has arrived for longer than a lease.
     board.merged_at = NOW.before(Duration::from_secs(9));
     world.show(board.clone());
     let seen = state().await;
     let why = seen["old_because"].as_str().expect("old");
     assert!(
-        why.contains("a has heard nothing of the cluster for 9 s"),
+        why.contains("a has had no contact with the cluster for 9 s"),
         "{why}"
     );
     assert_eq!(seen["members"][1]["is_heard"], false);
     assert_eq!(codes(&seen, 1)[0], "not-heard");
-    // A leader that no majority answers hears itself.
+    // A leader without a majority still merges its own report, so `merged_at` is fresh.
     board.merged_at = NOW;
     board.raft.quorum_age = Some(Duration::from_secs(7));
     world.show(board);
     let why = state().await["old_because"].to_string();
-    assert!(why.contains("no majority for 7 s"), "{why}");
+    assert!(why.contains("no contact with a majority for 7 s"), "{why}");
 }
 
 #[tokio::test]
@@ -368,16 +369,16 @@ async fn one_member_is_explained_and_an_unknown_one_is_refused() {
             .clone()
     };
     assert!(about("no-candidate").contains("every acknowledged commit"));
-    assert!(about("does-not-confirm").starts_with("does not confirm commits: "));
-    assert_eq!(about("does"), "its own last decision: all is well");
+    assert!(about("does-not-confirm").starts_with("is not a synchronous standby: "));
+    assert_eq!(about("does"), "last local decision: all is well");
     world.show(in_sync((*world.now()).clone()));
     let answer = client.explain(member("b")).await.expect("open");
     let first = &answer.get_ref().lines[0];
     assert_eq!(first.code, "candidate");
-    assert!(first.text.contains("before all others"));
+    assert!(first.text.contains("first failover candidate"));
     let error = client.explain(member("x")).await.expect_err("unknown");
     assert_eq!(error.code(), Code::FailedPrecondition);
-    assert_eq!(error.message(), "there is no member x (there are: a, b, w)");
+    assert_eq!(error.message(), "member x does not exist (members: a, b, w)");
 }
 
 #[tokio::test]

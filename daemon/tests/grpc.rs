@@ -1,5 +1,5 @@
-//! The gRPC services over a hand-made board: discovery, admin with its token and error codes, the
-//! peer service with its secret, health, TLS, and a port in use.
+//! Tests the gRPC services against a synthetic `LocalStatus`: discovery, admin (token, error
+//! codes), the peer service (cluster secret), health, TLS and a port in use.
 
 mod edges;
 
@@ -105,7 +105,7 @@ async fn discovery_names_the_primary_and_the_standbys_with_their_lag() {
         .into_inner();
     assert_eq!(
         topology.primary, None,
-        "a member without lease does not name itself"
+        "a member without a lease must not report itself as primary"
     );
 }
 
@@ -123,7 +123,7 @@ async fn a_watch_is_told_of_a_new_primary_and_of_a_lease_that_ran_out_and_not_of
         let message = tokio::time::timeout(LIMIT, stream.message())
             .await
             .expect("in time");
-        message.expect("no error").expect("not over")
+        message.expect("no error").expect("the stream is still open")
     };
     assert_eq!(
         next()
@@ -133,7 +133,7 @@ async fn a_watch_is_told_of_a_new_primary_and_of_a_lease_that_ran_out_and_not_of
             .as_deref(),
         Some("a")
     );
-    // More lag alone is not sent: the next message is about the lease.
+    // A change of lag alone is not sent, so the next message is about the lease.
     let mut lagging = board("a", primary());
     let mut reports = (*lagging.reports).clone();
     reports.get_mut(&name("b")).expect("b").report.postgres = standby(true, 0x3fe_0000);
@@ -167,7 +167,7 @@ async fn status_tells_who_is_what_and_how_much_may_fail() {
         ("batman", "a")
     );
     assert_eq!((status.voters_up, status.voters_total), (3, 3));
-    assert_eq!(status.failure_tolerance, "one more voter may be lost");
+    assert_eq!(status.failure_tolerance, "tolerates the failure of one more voter");
     assert_eq!(status.lease_left_ms, Some(2000));
     assert_eq!(status.raft_leader, "w");
     assert_eq!(status.verdicts[0].age_ms, 7000);
@@ -208,7 +208,7 @@ async fn status_tells_who_is_what_and_how_much_may_fail() {
         .into_inner();
     assert_eq!(
         status.failure_tolerance,
-        "no quorum: 1 more of 3 voters must come back"
+        "no quorum: 1 more of the 3 voters must be reachable"
     );
     let may = client
         .local_may_restart(v1::LocalMayRestartRequest {})
@@ -216,7 +216,7 @@ async fn status_tells_who_is_what_and_how_much_may_fail() {
         .expect("open");
     assert!(
         !may.into_inner().may,
-        "a restart would take the quorum away"
+        "a restart would lose the Raft quorum"
     );
 }
 
@@ -233,8 +233,8 @@ async fn status_tells_who_confirms_commits_and_what_may_be_lost() {
     assert_eq!(status.mode, "sync");
     assert_eq!(status.fence_in_ms, Some(1600), "2 s of lease, less K_soft");
     assert_eq!(status.blocked, None);
-    let found = status.confirming.expect("always told");
-    let rule = found.in_force.expect("a rule");
+    let found = status.confirming.expect("always reported");
+    let rule = found.in_force.expect("an active sync quorum");
     assert_eq!((rule.id, rule.k, found.is_proven), (2, 1, true));
     assert_eq!(found.members, ["b"]);
     assert_eq!(
@@ -250,7 +250,7 @@ async fn status_tells_who_confirms_commits_and_what_may_be_lost() {
     );
     assert_eq!(b.replay_delay_ms, Some(3));
 
-    // A proposal changes nobody's role: it proves nothing.
+    // A sync quorum that is only proposed guarantees nothing, so it changes no member's role.
     let mut proposed = in_sync(board("a", primary()));
     let mut state = (*proposed.state).clone();
     let mut next = state.live_rules[0].clone();
@@ -274,7 +274,7 @@ async fn status_tells_who_confirms_commits_and_what_may_be_lost() {
     assert!(found.writes_wait && found.members.is_empty());
     assert_eq!(
         status.members[1].why_not_confirming,
-        "has confirmed nothing for 1.5 s"
+        "has not acknowledged WAL for 1.5 s"
     );
 }
 
@@ -282,7 +282,7 @@ async fn status_tells_who_confirms_commits_and_what_may_be_lost() {
 async fn status_tells_which_members_are_missing_and_how_to_go_on_without_them() {
     let mut lost = in_sync(board("a", stopped()));
     let mut state = (*lost.state).clone();
-    let reign = state.reign.as_mut().expect("a reign");
+    let reign = state.reign.as_mut().expect("an epoch");
     (reign.holder, reign.incarnation) = (name("b"), Incarnation(0x62));
     reign.phase = cluster_core::model::Phase::Revoked;
     state.ledger.entries[0].member = name("b");
@@ -306,7 +306,7 @@ async fn status_tells_which_members_are_missing_and_how_to_go_on_without_them() 
     let mut client = AdminClient::new(channel(&running).await);
     let status = client.get_status(v1::GetStatusRequest {}).await;
     let status = status.expect("open").into_inner();
-    let blocked = status.blocked.expect("nobody may be promoted");
+    let blocked = status.blocked.expect("failover is blocked");
     let missing: Vec<_> = blocked
         .missing
         .iter()
@@ -315,7 +315,7 @@ async fn status_tells_which_members_are_missing_and_how_to_go_on_without_them() 
     assert_eq!(missing, [("b", Some(8000)), ("c", None)]);
     assert_eq!(blocked.command, "clusterctl failover --to a --reason \"…\"");
     assert!(
-        blocked.at_risk.contains("behind 0/3FF0000"),
+        blocked.at_risk.contains("after 0/3FF0000"),
         "{}",
         blocked.at_risk
     );
@@ -348,25 +348,25 @@ async fn settings_are_shown_and_changed_as_a_whole() {
         ("k", "2", ""),
         ("sync_priority", "4", "b"),
     ];
-    let would = client
+    let preview = client
         .change_settings(with_token(TOKEN, set(&wanted, true)))
         .await
-        .expect("would be taken")
+        .expect("the dry run succeeds")
         .into_inner();
     let changes = [
         "mode async -> sync",
         "k 1 -> 2",
         "members.b.sync_priority as announced -> 4",
     ];
-    assert_eq!(would.changes, changes);
-    assert_eq!(would.lowers, Vec::<String>::new());
+    assert_eq!(preview.changes, changes);
+    assert_eq!(preview.lowers, Vec::<String>::new());
     assert!(
-        would
+        preview
             .notes
             .iter()
-            .any(|it| it.contains("2 should confirm and 1 could now")),
+            .any(|note| note.contains("2 synchronous standbys requested, 1 currently available")),
         "{:?}",
-        would.notes
+        preview.notes
     );
     assert!(
         lock(&world.proposed).is_empty(),
@@ -383,7 +383,7 @@ async fn settings_are_shown_and_changed_as_a_whole() {
         Some(Command::ChangeSettings { by, .. }) if by == "tester: why not"
     ));
     let shown = client.get_settings(v1::GetSettingsRequest {}).await;
-    let shown = shown.expect("open to everybody").into_inner();
+    let shown = shown.expect("readable without a token").into_inner();
     let settings = shown.settings.expect("the document");
     assert_eq!((settings.mode.as_str(), settings.k), ("sync", 2));
     let priorities: Vec<_> = shown
@@ -396,7 +396,7 @@ async fn settings_are_shown_and_changed_as_a_whole() {
     let lower = client
         .change_settings(with_token(TOKEN, set(&[("mode", "async", "")], true)))
         .await
-        .expect("would be taken")
+        .expect("the dry run succeeds")
         .into_inner();
     assert_eq!(lower.lowers.len(), 1, "{:?}", lower.lowers);
 }
@@ -438,7 +438,7 @@ async fn every_problem_of_a_change_of_settings_is_told_at_once() {
         let error = client
             .change_settings(with_token(TOKEN, set(&[("k", "2", "")], false)))
             .await
-            .expect_err("not done");
+            .expect_err("the proposal fails");
         assert_eq!(error.code(), code, "{error}");
     }
 }
@@ -449,19 +449,19 @@ async fn a_switchover_is_streamed_until_it_ends() {
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = AdminClient::new(channel(&running).await);
     let all = steps(&mut client, switchover(5000)).await.expect("done");
-    let last = all.last().expect("an end");
+    let last = all.last().expect("a final step");
     assert_eq!(
         (last.step(), last.text.as_str()),
         (v1::RequestStep::Done, "as asked")
     );
     assert_eq!(last.request_id, "r1");
     let again = steps(&mut client, switchover(5000)).await;
-    let again = again.expect("asking again with the same id shows the same request");
-    assert_eq!(again.last().expect("an end").step(), v1::RequestStep::Done);
+    let again = again.expect("a retry with the same id returns the same request");
+    assert_eq!(again.last().expect("a final step").step(), v1::RequestStep::Done);
     assert_eq!(
         world.now().state.epoch(),
         Epoch(2),
-        "nothing was moved a second time"
+        "the retry must not cause a second switchover"
     );
 }
 
@@ -481,7 +481,7 @@ async fn each_way_a_request_can_go_has_its_own_code() {
         .await
         .expect_err("another is open");
     assert_eq!(error.code(), Code::FailedPrecondition);
-    assert!(error.message().contains("is under way"), "{error}");
+    assert!(error.message().contains("is in progress"), "{error}");
     let cancel = v1::CancelRequestRequest {
         request_id: "r1".to_owned(),
         by: "tester".to_owned(),
@@ -489,7 +489,7 @@ async fn each_way_a_request_can_go_has_its_own_code() {
     client
         .cancel_request(with_token(TOKEN, cancel))
         .await
-        .expect("taken back");
+        .expect("cancelled");
     for (script, code) in [
         (Script::NoLeader, Code::Unavailable),
         (Script::Unknown, Code::DeadlineExceeded),
@@ -497,12 +497,12 @@ async fn each_way_a_request_can_go_has_its_own_code() {
         *lock(&world.answer) = script;
         let error = steps(&mut client, second.clone())
             .await
-            .expect_err("not done");
+            .expect_err("the proposal fails");
         assert_eq!(error.code(), code, "{error}");
     }
     *lock(&world.answer) = Script::Fails;
     let all = steps(&mut client, second).await.expect("ended");
-    assert_eq!(all.last().expect("an end").step(), v1::RequestStep::Failed);
+    assert_eq!(all.last().expect("a final step").step(), v1::RequestStep::Failed);
     let unknown = v1::AskRequest {
         kind: kind(&RequestKind::Restart { member: name("zz") }),
         ..switchover(100)
@@ -524,7 +524,7 @@ async fn each_way_a_request_can_go_has_its_own_code() {
         ..switchover(100)
     };
     let error = steps(&mut client, other).await.expect_err("a is primary");
-    assert!(error.message().contains("b is not the primary"), "{error}");
+    assert!(error.message().contains("b is not the current primary"), "{error}");
 }
 
 #[tokio::test]
@@ -576,7 +576,7 @@ async fn every_change_needs_the_token_and_reads_do_not() {
         .await
         .expect_err("refused");
     assert_eq!(error.code(), Code::PermissionDenied);
-    assert!(error.message().contains("no token configured"), "{error}");
+    assert!(error.message().contains("no admin token is configured"), "{error}");
 
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = AdminClient::new(channel(&running).await);
@@ -699,7 +699,7 @@ async fn every_change_needs_the_token_and_reads_do_not() {
     );
 }
 
-/// `c` stands at the door of a cluster of three, and its member `b` has been silent for a minute.
+/// `c` has asked to join a cluster of three, and member `b` has been unreachable for a minute.
 #[tokio::test]
 async fn a_host_joins_as_it_told_itself_and_only_who_is_silent_is_forgotten() {
     let mut asked = board("a", primary());
@@ -709,7 +709,7 @@ async fn a_host_joins_as_it_told_itself_and_only_who_is_silent_is_forgotten() {
         kind: MemberKind::Witness,
     }];
     let reports = Arc::make_mut(&mut asked.reports);
-    reports.get_mut(&name("b")).expect("b tells").age = Duration::from_secs(60);
+    reports.get_mut(&name("b")).expect("a report of b").age = Duration::from_secs(60);
     let world = World::new(asked);
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = AdminClient::new(channel(&running).await);
@@ -726,16 +726,16 @@ async fn a_host_joins_as_it_told_itself_and_only_who_is_silent_is_forgotten() {
         };
         with_token(TOKEN, message)
     };
-    let told = client.add_member(add("c", "")).await.expect("it has asked");
-    let text = told.into_inner().text;
-    assert!(text.contains("from 10.0.0.3:8009; 4 voters then"), "{text}");
-    for (wrong, why) in [
-        (add("d", ""), "d has not asked a to be let in"),
-        (add("d", "nowhere"), "`nowhere` is no host:port"),
-        (add("b", "10.0.0.9:8009"), "b is a member already"),
+    let reply = client.add_member(add("c", "")).await.expect("c has asked to join");
+    let text = reply.into_inner().text;
+    assert!(text.contains("from 10.0.0.3:8009; the cluster then has 4 voters"), "{text}");
+    for (wrong, expected) in [
+        (add("d", ""), "d has not sent a join request to a"),
+        (add("d", "nowhere"), "invalid address `nowhere`, expected host:port"),
+        (add("b", "10.0.0.9:8009"), "b is already a member"),
     ] {
         let error = client.add_member(wrong).await.expect_err("refused");
-        assert!(error.message().contains(why), "{error}");
+        assert!(error.message().contains(expected), "{error}");
     }
     let remove = |member: &str, force: bool| {
         let message = v1::RemoveMemberRequest {
@@ -747,13 +747,13 @@ async fn a_host_joins_as_it_told_itself_and_only_who_is_silent_is_forgotten() {
         with_token(TOKEN, message)
     };
     let alive = client.remove_member(remove("w", true)).await;
-    let error = alive.expect_err("w tells how it is");
-    assert!(error.message().contains("w is alive"), "{error}");
+    let error = alive.expect_err("w still sends reports");
+    assert!(error.message().contains("w is still running"), "{error}");
     let few = client.remove_member(remove("b", false)).await;
-    let error = few.expect_err("two voters are left");
+    let error = few.expect_err("only two voters would remain");
     assert!(error.message().contains("--force"), "{error}");
     let gone = client.remove_member(remove("b", true)).await;
-    gone.expect("by force");
+    gone.expect("removed with force");
     assert!(!world.now().state.members.contains_key(&name("b")));
 }
 
@@ -830,15 +830,15 @@ async fn strangers_other_clusters_and_wrong_members_are_refused() {
     let own = identity();
     let mut other_cluster = identity();
     other_cluster.id = ClusterId("dead".to_owned());
-    let mut other_life = identity();
-    other_life.generation = Generation(2);
+    let mut other_generation = identity();
+    other_generation.generation = Generation(2);
     let stranger: MemberName = name("x");
     let cases = [
         (
             peers(b"another secret.."),
             &own,
             &a,
-            "does not know this cluster's secret",
+            "does not have this cluster's secret",
         ),
         (
             peers(SECRET),
@@ -848,7 +848,7 @@ async fn strangers_other_clusters_and_wrong_members_are_refused() {
         ),
         (
             peers(SECRET),
-            &other_life,
+            &other_generation,
             &a,
             "belongs to cluster c0ffee generation 1",
         ),
@@ -856,24 +856,24 @@ async fn strangers_other_clusters_and_wrong_members_are_refused() {
             peers(SECRET),
             &own,
             &b,
-            "this is member a, the caller meant b",
+            "this is member a, but the request is addressed to b",
         ),
         (
             Peers::new(stranger, ClusterSecret::new(SECRET), None),
             &own,
             &a,
-            "there is no member `x`",
+            "`x` is not a member of this cluster",
         ),
     ];
-    for (peers, identity, to, sentence) in cases {
+    for (peers, identity, to, expected) in cases {
         let to = Target {
             identity,
             name: to,
             address: &address,
         };
         match peers.renew(to, &renewal(1), LIMIT).await {
-            Err(Error::Refused { why, .. }) => assert!(why.contains(sentence), "{why}"),
-            other => panic!("{sentence}: {other:?}"),
+            Err(Error::Refused { why, .. }) => assert!(why.contains(expected), "{why}"),
+            other => panic!("{expected}: {other:?}"),
         }
         let pause = Command::Pause { by: "x".to_owned() };
         assert!(matches!(
@@ -882,15 +882,15 @@ async fn strangers_other_clusters_and_wrong_members_are_refused() {
         ));
     }
     assert!(lock(&world.proposed).is_empty());
-    let liar = report("w", 3, standby(true, 1));
+    let forged = report("w", 3, standby(true, 1));
     let to = Target {
         identity: &own,
         name: &a,
         address: &address,
     };
     assert!(
-        peers(SECRET).report(to, &liar, LIMIT).await.is_err(),
-        "b speaks for b only"
+        peers(SECRET).report(to, &forged, LIMIT).await.is_err(),
+        "b must not report on behalf of another member"
     );
 }
 
@@ -914,7 +914,7 @@ async fn a_member_that_is_gone_is_told_from_one_that_may_have_heard() {
         Err(ProposeError::NoLeader(why)) => assert!(why.contains("could not reach a"), "{why}"),
         other => panic!("nothing was sent: {other:?}"),
     }
-    // Accepts into its backlog and never answers.
+    // This listener accepts connections into its backlog and never replies.
     let limit = Duration::from_millis(300);
     assert!(matches!(
         peers.propose(to(&silent), &pause, limit).await,
@@ -1009,11 +1009,11 @@ async fn a_port_in_use_is_named_with_its_key() {
     }
 }
 
-/// Certificates of a small authority for 127.0.0.1.
-fn certificates(folder: &std::path::Path) -> TlsFiles {
+/// Generates a test CA and a certificate for 127.0.0.1.
+fn certificates(dir: &std::path::Path) -> TlsFiles {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     let write = |name: &str, text: String| {
-        let path = folder.join(name);
+        let path = dir.join(name);
         std::fs::write(&path, text).expect("written");
         path
     };
@@ -1035,7 +1035,8 @@ fn certificates(folder: &std::path::Path) -> TlsFiles {
     }
 }
 
-/// One HTTPS request by hand, with a certificate or without; the answer's first line, none without an answer.
+/// Sends one raw HTTPS request, with or without a client certificate. Returns the status line, or
+/// an empty string if there is no response.
 fn https_status_line(
     address: std::net::SocketAddr,
     files: &TlsFiles,
@@ -1068,13 +1069,13 @@ fn https_status_line(
     let socket = std::net::TcpStream::connect(address).expect("listening");
     socket.set_read_timeout(Some(LIMIT)).expect("set");
     let mut stream = rustls::StreamOwned::new(connection, socket);
-    // Who is refused for want of a certificate may hear of it while it writes.
+    // The write may fail if the server rejects a missing certificate.
     let _ = write!(
         stream,
         "{request} HTTP/1.0\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
     );
     let mut bytes = Vec::new();
-    // The end of the connection may come without TLS's goodbye.
+    // The connection may end without a TLS `close_notify`.
     let _ = stream.read_to_end(&mut bytes);
     String::from_utf8_lossy(&bytes)
         .lines()
@@ -1085,8 +1086,8 @@ fn https_status_line(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_listeners_speak_tls_when_certificates_are_configured() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let files = certificates(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let files = certificates(dir.path());
     let tls = Tls::load(&files).expect("usable");
     let world = World::new(board("a", primary()));
     let running = serve(&world, None, Some(tls.clone())).await;
@@ -1101,14 +1102,14 @@ async fn both_listeners_speak_tls_when_certificates_are_configured() {
     let plain = Peers::new(name("b"), ClusterSecret::new(SECRET), None);
     assert!(
         plain.renew(to, &renewal(1), LIMIT).await.is_err(),
-        "no plain text any more"
+        "a plaintext client must be rejected"
     );
     let elsewhere = tempfile::tempdir().expect("a temporary folder");
     let other = Tls::load(&certificates(elsewhere.path())).expect("usable");
     let wrong = Peers::new(name("b"), ClusterSecret::new(SECRET), Some(other.client()));
     assert!(
         wrong.renew(to, &renewal(1), LIMIT).await.is_err(),
-        "another authority"
+        "a certificate of another CA must be rejected"
     );
     let http = running.http;
     let line =
@@ -1118,7 +1119,7 @@ async fn both_listeners_speak_tls_when_certificates_are_configured() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn over_https_a_certificate_is_asked_for_as_far_as_the_file_says() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let cases = [
         (HttpClientAuth::None, [200, 202], [200, 202]),
         (HttpClientAuth::Writes, [200, 403], [200, 202]),
@@ -1127,7 +1128,7 @@ async fn over_https_a_certificate_is_asked_for_as_far_as_the_file_says() {
     for (http_client_auth, without, with) in cases {
         let files = TlsFiles {
             http_client_auth,
-            ..certificates(folder.path())
+            ..certificates(dir.path())
         };
         let tls = Tls::load(&files).expect("usable");
         let world = World::new(board("a", primary()));
@@ -1149,10 +1150,10 @@ async fn over_https_a_certificate_is_asked_for_as_far_as_the_file_says() {
 
 #[tokio::test]
 async fn a_client_without_certificate_is_refused_when_one_is_required() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let files = TlsFiles {
         client_auth: true,
-        ..certificates(folder.path())
+        ..certificates(dir.path())
     };
     let tls = Tls::load(&files).expect("usable");
     let world = World::new(board("a", primary()));
@@ -1170,9 +1171,9 @@ async fn a_client_without_certificate_is_refused_when_one_is_required() {
     peers(tls.client())
         .renew(to, &renewal(1), LIMIT)
         .await
-        .expect("shows its certificate");
+        .expect("a client with a certificate is accepted");
     assert!(
         peers(bare).renew(to, &renewal(1), LIMIT).await.is_err(),
-        "shows none"
+        "a client without a certificate must be rejected"
     );
 }

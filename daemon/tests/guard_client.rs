@@ -1,7 +1,7 @@
-//! The daemon's client of the guard, with a real guard: started by a process that gave up root, used
-//! by the runtime and by a plain thread, and gone.
+//! Tests the daemon's guard client against a real guard: spawned by a process that dropped root,
+//! used from the async runtime and a plain thread, and killed.
 //!
-//! The guard's binary is looked for beside this test (`cargo build -p clusterd-guard`).
+//! The guard binary must be in this test's target directory (`cargo build -p clusterd-guard`).
 #![allow(missing_docs)]
 
 use std::fs;
@@ -38,7 +38,7 @@ fn account() -> Account {
     Account::of_name("postgres").expect("the tests run as root and need the user postgres")
 }
 
-/// A scratch directory of the user, and the options of a guard in it.
+/// Returns a scratch directory owned by `postgres`, and guard options that use it.
 fn scratch() -> (tempfile::TempDir, GuardOptions) {
     let directory = tempfile::tempdir().expect("a scratch directory");
     let account = account();
@@ -68,19 +68,19 @@ fn options_in(directory: &Path) -> GuardOptions {
     }
 }
 
-/// Something that stands in for PostgreSQL where only the process matters.
+/// Returns a start request that runs a shell script in place of PostgreSQL.
 fn fake_postgres(options: &GuardOptions, script: &str) -> StartPostmaster {
     let data = &options.data_dir;
     fs::create_dir_all(data).expect("a data directory");
     fs::write(data.join("standby.signal"), "").expect("standby.signal");
-    let facts = fs::metadata(data).expect("the data directory");
+    let metadata = fs::metadata(data).expect("the data directory");
     StartPostmaster {
         program: "/bin/sh".into(),
         args: vec!["-c".into(), script.into()],
         env: vec![("PATH".into(), "/usr/bin:/bin".into())],
         data_dir: data.clone(),
-        data_dir_dev: facts.dev(),
-        data_dir_ino: facts.ino(),
+        data_dir_dev: metadata.dev(),
+        data_dir_ino: metadata.ino(),
         output: data.with_file_name("output.log"),
     }
 }
@@ -96,7 +96,7 @@ fn signal(pid: i32, name: &str) {
 async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = clock::boottime() + LIMIT;
     while !condition() {
-        assert!(clock::boottime() < end, "not in {LIMIT:?}: {what}");
+        assert!(clock::boottime() < end, "timed out after {LIMIT:?} waiting until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -106,21 +106,21 @@ async fn the_handle_starts_arms_and_kills_and_sees_events() {
     let (_directory, options) = scratch();
     let hello = spawn_guard(&options).await.expect("a guard");
     assert_eq!(
-        spawn_guard(&options).await.expect("the same").pid,
+        spawn_guard(&options).await.expect("the running guard").pid,
         hello.pid
     );
     let guard = Guard::connect(options.socket.clone(), LIMIT);
     let mut events = guard.events();
-    let order = fake_postgres(&options, "sleep 100 & sleep 100");
+    let request = fake_postgres(&options, "sleep 100 & sleep 100");
     let (set_id, postmaster) = guard
-        .start_postmaster(order.clone())
+        .start_postmaster(request.clone())
         .await
         .expect("started");
-    match guard.start_postmaster(order).await {
+    match guard.start_postmaster(request).await {
         Err(Error::Refused(refusal)) => assert_eq!(refusal.code, RefusalCode::SetNotEmpty),
         other => panic!("{other:?}"),
     }
-    // The lease thread's way in, beside the runtime's.
+    // Use a blocking connection, as the lease thread does, alongside the async one.
     let socket = options.socket.clone();
     let armed = std::thread::spawn(move || {
         let mut connection = GuardConnection::connect(&socket, LIMIT).expect("connected");
@@ -162,7 +162,7 @@ async fn the_handle_starts_arms_and_kills_and_sees_events() {
     state
         .wait_for(|state| state.status.as_ref().is_some_and(|status| status.empty))
         .await
-        .expect("the state shows that nobody is left");
+        .expect("the state shows an empty process set");
     let again = guard.kill("nothing to do").await.expect("killed");
     assert_eq!(again.killed, 0);
     end(hello.pid).await;
@@ -180,17 +180,17 @@ async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
         output: options.log.with_file_name("tool.log"),
     };
     assert_eq!(
-        guard.run_tool_to_end(tool("exit 3")).await.expect("it ran"),
+        guard.run_tool_to_end(tool("exit 3")).await.expect("the tool runs"),
         Exit::Code(3)
     );
     assert!(
         guard.status().await.expect("status").tools.is_empty(),
-        "it was acknowledged"
+        "the tool's exit must be acknowledged"
     );
     let id = guard.run_tool(tool("sleep 100")).await.expect("started");
     guard.stop_tool(id, ToolStop::Kill).await.expect("killed");
     assert_eq!(
-        guard.tool_end(id, hello.pid).await.expect("it ended"),
+        guard.tool_end(id, hello.pid).await.expect("the tool exits"),
         Exit::Signal(9)
     );
     let id = guard.run_tool(tool("sleep 100")).await.expect("started");
@@ -199,10 +199,10 @@ async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
     state
         .wait_for(|state| !state.is_connected)
         .await
-        .expect("it notices");
+        .expect("the client detects the disconnect");
     assert!(
         state.borrow().hello.is_some(),
-        "the control group's path is kept"
+        "the cgroup path must be kept"
     );
     assert!(matches!(
         guard.status().await,
@@ -214,37 +214,38 @@ async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
         Err(Error::GuardReplaced) => {}
         other => panic!("{other:?}"),
     }
-    assert!(guard.status().await.expect("it connects again").empty);
+    assert!(guard.status().await.expect("the client reconnects").empty);
     end(new.pid).await;
 }
 
-/// Not a test: the daemon of the next one, which gives up root.
+/// Not a test: the child process of the next test, a daemon that drops root.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by another test as a process of its own"]
 async fn unprivileged_daemon() {
     let Ok(directory) = std::env::var("GUARD_CLIENT_TEST") else {
         return;
     };
-    drop_to(&account()).expect("it becomes the user");
+    drop_to(&account()).expect("privileges are dropped");
     assert!(
         fs::write("/root/not-allowed", "").is_err(),
-        "it is the user now"
+        "the process must no longer be root"
     );
     let options = options_in(Path::new(&directory));
     let hello = spawn_guard(&options).await.expect("a guard");
     let guard = Guard::connect(options.socket.clone(), LIMIT);
-    // It ignores the signal its dead guard's kernel sends, as a stuck server does.
+    // Like a stuck server, the script ignores the parent-death signal that the kernel sends when
+    // the guard dies.
     let ready = Path::new(&directory).join("ready");
     let script = format!(
         "trap '' QUIT; : > '{}'; sleep 100 & sleep 100; sleep 100",
         ready.display()
     );
-    let order = fake_postgres(&options, &script);
-    let (_, postmaster) = guard.start_postmaster(order).await.expect("started");
-    // Before that its shell has not read its first word, and dies like any other.
+    let request = fake_postgres(&options, &script);
+    let (_, postmaster) = guard.start_postmaster(request).await.expect("started");
+    // Until the shell has installed the trap, the signal would still kill it.
     let begin = tokio::time::Instant::now();
     while !ready.exists() {
-        assert!(begin.elapsed() < LIMIT, "it never ignores the signal");
+        assert!(begin.elapsed() < LIMIT, "the script never installed its trap");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let text = format!("{} {}", hello.pid, postmaster.pid);
@@ -263,12 +264,12 @@ async fn unprivileged_daemon() {
         .hello
         .as_ref()
         .and_then(|hello| hello.cgroup_path.clone());
-    let path = path.expect("a control group");
+    let path = path.expect("a cgroup");
     assert!(
         processes::read(postmaster.pid).is_some(),
-        "the guard's death was not enough"
+        "the script must survive the guard's death"
     );
-    assert!(kill_cgroup(&path, LIMIT).expect("the user may kill the group"));
+    assert!(kill_cgroup(&path, LIMIT).expect("the unprivileged user may kill the cgroup"));
     assert!(processes::read(postmaster.pid).is_none());
     fs::write(Path::new(&directory).join("killed"), "").expect("written");
 }
@@ -282,7 +283,7 @@ async fn a_daemon_without_root_starts_a_guard_with_root_and_kills_when_it_is_gon
         .current_dir("/")
         .kill_on_drop(true)
         .spawn()
-        .expect("it starts");
+        .expect("the daemon starts");
     let file = directory.path().join("pids");
     let pids = || -> Option<(i32, i32)> {
         let text = fs::read_to_string(&file).ok()?;
@@ -294,7 +295,7 @@ async fn a_daemon_without_root_starts_a_guard_with_root_and_kills_when_it_is_gon
     assert_eq!(
         fs::metadata(format!("/proc/{guard}")).expect("alive").uid(),
         0,
-        "root again"
+        "the guard must run as root"
     );
     let user = account().uid.as_raw();
     assert_eq!(
@@ -314,7 +315,7 @@ async fn a_daemon_without_root_starts_a_guard_with_root_and_kills_when_it_is_gon
     let status = daemon.wait().await.expect("our child");
     assert!(status.success(), "{status}");
     assert!(directory.path().join("killed").exists());
-    // A new guard comes up, so that the control group is removed when it ends.
+    // Start a new guard, which removes the cgroup when it exits.
     let new = spawn_guard(&options).await.expect("a new guard");
     assert!(new.status.empty);
     end(new.pid).await;
@@ -322,5 +323,5 @@ async fn a_daemon_without_root_starts_a_guard_with_root_and_kills_when_it_is_gon
 
 async fn end(pid: i32) {
     signal(pid, "TERM");
-    wait_until("the guard ends", || processes::read(pid).is_none()).await;
+    wait_until("the guard exits", || processes::read(pid).is_none()).await;
 }

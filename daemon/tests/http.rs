@@ -1,5 +1,5 @@
-//! The HTTP API over a hand-made board: Patroni's matrix of role × path × method × HTTP version
-//! through raw sockets, the bodies, the metrics and the token.
+//! Tests the HTTP API against a synthetic `LocalStatus`, over raw sockets: Patroni's matrix of role
+//! × path × method × HTTP version, response bodies, metrics and the admin token.
 
 mod edges;
 
@@ -51,7 +51,7 @@ async fn send(to: SocketAddr, text: &str) -> Answer {
         .expect("the connection is closed after the answer")
         .expect("read");
     let text = String::from_utf8(bytes).expect("text");
-    let (head, body) = text.split_once("\r\n\r\n").expect("a whole answer");
+    let (head, body) = text.split_once("\r\n\r\n").expect("a complete response");
     let line = head.lines().next().expect("a status line").to_owned();
     let code = line
         .split(' ')
@@ -102,13 +102,14 @@ async fn send_body(
     send(to, &text).await
 }
 
-/// The conditions of member a, each with its letter in the table.
+/// Returns the states of member a, each with its letter in the tables below and its remaining
+/// lease.
 fn conditions() -> Vec<(char, Board, Duration)> {
     let held = Duration::from_secs(2);
     let replayed = 0x3ff_0000;
     let mut closed = board("a", primary());
     let mut state = (*closed.state).clone();
-    state.reign.as_mut().expect("a reign").is_activated = false;
+    state.reign.as_mut().expect("an epoch").is_activated = false;
     closed.state = Arc::new(state);
     let mut silent = board("a", primary());
     silent.postgres_answered_at = Some(NOW.before(Duration::from_millis(1500)));
@@ -125,7 +126,8 @@ fn conditions() -> Vec<(char, Board, Duration)> {
     };
     vec![
         ('P', board("a", primary()), held),
-        // Less than K_soft left: the daemon has stopped answering as primary.
+        // Less than the soft fencing margin (`K_soft`) is left, so the daemon no longer answers as
+        // primary.
         ('L', board("a", primary()), Duration::from_millis(300)),
         ('N', closed, held),
         ('S', silent, held),
@@ -139,7 +141,7 @@ fn conditions() -> Vec<(char, Board, Duration)> {
     ]
 }
 
-/// Path, and the conditions under which it answers 200.
+/// Each path, with the letters of the states in which it returns 200.
 const HEALTH: &[(&str, &str)] = &[
     ("/", "P"),
     ("/primary", "P"),
@@ -306,7 +308,7 @@ async fn the_cluster_document_lists_members_as_patroni_does() {
     assert_eq!(
         members.len(),
         2,
-        "the witness is no member to Patroni's clients"
+        "Patroni clients must not see the witness as a member"
     );
     assert_eq!(body["witnesses"][0]["name"], "w");
     let (a, b) = (&members[0], &members[1]);
@@ -336,7 +338,7 @@ async fn the_cluster_document_lists_members_as_patroni_does() {
     let body = get(running.http, "/cluster").await.json();
     assert_eq!(
         body["members"][1]["state"], "unknown",
-        "not heard for a minute"
+        "unreachable for a minute"
     );
 }
 
@@ -387,7 +389,7 @@ async fn the_cluster_document_tells_who_confirms_commits() {
     }
 }
 
-/// A proposal says who may confirm one day; roles and health paths go by what is activated.
+/// Roles and health checks follow the activated sync quorum, not a proposed one.
 #[tokio::test]
 async fn a_proposed_rule_changes_no_role_before_it_is_activated() {
     let mut proposed = board("b", standby(true, 0x3ff_0000));
@@ -436,7 +438,7 @@ async fn the_settings_are_one_document_that_is_changed_in_parts() {
     assert_eq!(
         answer.json()["preset"],
         before["preset"],
-        "not named, not changed"
+        "an omitted key must stay unchanged"
     );
     let wanted = r#"{"zones":{"a":null},"members":{"b":{"nosync":null}}}"#;
     let answer = send_body(running.http, "PATCH", "/config", Some(TOKEN), wanted).await;
@@ -465,7 +467,7 @@ async fn the_settings_are_one_document_that_is_changed_in_parts() {
     assert_eq!(answer.code, 503);
 }
 
-/// A `PUT /config` that holds only for this revision.
+/// Sends `PUT /config` with `If-Match: revision`.
 async fn put_if(to: SocketAddr, revision: &str, body: &str) -> Answer {
     let length = body.len();
     let text = format!(
@@ -487,10 +489,10 @@ async fn parameters_are_tried_by_every_postgresql_before_they_are_proposed() {
     assert_eq!(shown.json()["postgresql"]["parameters"]["work_mem"], "8MB");
     assert_eq!(shown.json()["standby"]["parameters"]["my.own"], "1");
     let count = lock(&world.proposed).len();
-    for (bad, words) in [
+    for (bad, expected) in [
         (
             r#"{"parameters":{"fsync":"off"}}"#,
-            "parameters.fsync: belongs to clusterd",
+            "parameters.fsync: is managed by clusterd",
         ),
         (
             r#"{"parameters":{"shared_preload_libraries":"x"}}"#,
@@ -502,7 +504,7 @@ async fn parameters_are_tried_by_every_postgresql_before_they_are_proposed() {
         ),
         (
             r#"{"members":{"b":{"parameters":{"port":"1"}}}}"#,
-            "belongs to clusterd",
+            "is managed by clusterd",
         ),
         (
             r#"{"members":{"w":{"nofailover":true}}}"#,
@@ -511,7 +513,7 @@ async fn parameters_are_tried_by_every_postgresql_before_they_are_proposed() {
     ] {
         let answer = send_body(running.http, "PATCH", "/config", Some(TOKEN), bad).await;
         assert_eq!(answer.code, 400, "{bad}");
-        assert!(answer.body.contains(words), "{words}: {}", answer.body);
+        assert!(answer.body.contains(expected), "{expected}: {}", answer.body);
     }
     assert_eq!(lock(&world.proposed).len(), count, "nothing was proposed");
 }
@@ -527,20 +529,20 @@ async fn a_whole_document_is_put_only_over_the_one_that_was_read() {
     let answer = put_if(running.http, "\"0\"", &wanted.to_string()).await;
     assert_eq!(answer.code, 200, "{}", answer.body);
     let second = get(running.http, "/config").await;
-    assert_eq!(second.json(), wanted, "what is shown can be put back");
+    assert_eq!(second.json(), wanted, "the GET document must round-trip through PUT");
     let etag = second.header("etag").expect("a revision").to_owned();
     assert_ne!(etag, "\"0\"");
     wanted["k"] = 3.into();
     let answer = put_if(running.http, "\"0\"", &wanted.to_string()).await;
     assert_eq!(answer.code, 412, "{}", answer.body);
     assert!(
-        answer.body.contains("somebody changed them"),
+        answer.body.contains("changed concurrently"),
         "{}",
         answer.body
     );
     assert_eq!(get(running.http, "/config").await.json()["k"], 2);
     assert_eq!(put_if(running.http, "new", "{}").await.code, 400);
-    // What is not named gets its default.
+    // Omitted keys are reset to their defaults.
     let answer = put_if(running.http, &etag, r#"{"mode":"async"}"#).await;
     assert_eq!(answer.code, 200, "{}", answer.body);
     assert_eq!(get(running.http, "/config").await.json()["k"], 1);
@@ -568,7 +570,7 @@ async fn what_waits_for_a_restart_is_told_with_old_and_new_value() {
     let running = serve(&world, None, None).await;
     let body = get(running.http, "/patroni").await.json();
     assert_eq!(body["pending_restart"], true);
-    // The condition of `POST /restart` is met by that, and by nothing else.
+    // Only a pending restart satisfies the `restart_pending` condition of `POST /restart`.
     let running_with_token = serve(&world, Some(TOKEN), None).await;
     let when_pending = r#"{"restart_pending":true}"#;
     let answer = post(
@@ -587,7 +589,7 @@ async fn what_waits_for_a_restart_is_told_with_old_and_new_value() {
     let text = get(running.http, "/metrics").await.body;
     let line = r#"patroni_pending_restart{name="a",scope="batman"} 1"#;
     assert!(text.lines().any(|found| found == line), "{line}");
-    // What was said of another postmaster is nothing about this one.
+    // A pending restart reported for another postmaster does not apply to this one.
     board.own.health.pending_restart = Some(pending(started + 1));
     world.show(board);
     let body = get(running.http, "/patroni").await.json();
@@ -711,7 +713,7 @@ async fn nothing_is_changed_without_the_token() {
     let answer = post(closed.http, "/switchover", Some(TOKEN), body).await;
     assert_eq!(answer.code, 403);
     assert!(
-        answer.body.contains("no token configured"),
+        answer.body.contains("no admin token is configured"),
         "{}",
         answer.body
     );
@@ -775,7 +777,7 @@ async fn the_token_counts_only_from_the_addresses_that_the_file_allows() {
         assert_eq!(
             get(running.http, "/primary").await.code,
             200,
-            "reading is free"
+            "reads need no token"
         );
     }
     assert_eq!(lock(&world.proposed).len(), 1);
@@ -798,12 +800,12 @@ async fn every_answer_has_the_headers_of_the_file() {
     }
 }
 
-/// `curl -u patroni:TOKEN`, as scripts for Patroni call it.
+/// Basic authentication (`curl -u patroni:TOKEN`), as scripts written for Patroni use it.
 #[tokio::test]
 async fn the_token_is_also_taken_as_a_password() {
     let world = World::new(board("a", primary()));
     let running = serve(&world, Some(TOKEN), None).await;
-    // Any user with the token; with another password; no colon; no base64.
+    // In order: any user with the token, a wrong password, no colon, not base64.
     for (shown, code) in [
         ("cGF0cm9uaTpvcGVuIHNlc2FtZQ==", 202),
         ("cGF0cm9uaTpjbG9zZWQ=", 401),
@@ -857,7 +859,7 @@ async fn a_switchover_answers_with_patronis_sentences() {
     assert_eq!(
         lock(&world.proposed).len(),
         1,
-        "only what was valid was proposed"
+        "only the valid request must be proposed"
     );
 }
 
@@ -893,13 +895,13 @@ async fn a_failover_needs_a_candidate_and_says_how_it_went() {
     assert_eq!(
         (answer.code, answer.body.as_str()),
         (200, "Successfully switched over to \"b\""),
-        "as Patroni took it before there was /switchover"
+        "as in Patroni, /failover with a leader is a switchover"
     );
     *lock(&world.answer) = Script::NoLeader;
     let answer = post(running.http, "/restart", Some(TOKEN), "").await;
     assert_eq!(answer.code, 503);
     assert!(
-        answer.body.contains("no leader can be reached"),
+        answer.body.contains("could not reach the Raft leader"),
         "{}",
         answer.body
     );
@@ -981,7 +983,7 @@ async fn restart_reload_and_reinitialize_concern_the_member_that_is_asked() {
 
 const FUTURE: &str = "2999-12-31T23:00:00+01:00";
 
-/// Each of the cases by itself, on a board where a is primary and asked.
+/// Runs each case against a fresh server of member a, the primary.
 async fn answers(path: &str, cases: &[(&str, u16, &str)]) {
     for (body, code, text) in cases {
         let world = World::new(board("a", primary()));
@@ -1075,7 +1077,7 @@ async fn a_scheduled_switchover_is_shown_replaced_and_deleted() {
     for to in ["", r#","candidate":"b""#] {
         let body = format!(r#"{{"leader":"a","scheduled_at":"{FUTURE}"{to}}}"#);
         let answer = post(running.http, "/switchover", Some(TOKEN), &body).await;
-        assert_eq!(answer.code, 202, "as in Patroni the newest counts");
+        assert_eq!(answer.code, 202, "as in Patroni, the newest schedule wins");
     }
     let shown = get(running.http, "/cluster").await.json();
     assert_eq!(
@@ -1168,7 +1170,7 @@ async fn a_scheduled_restart_is_one_a_member_shown_and_deleted() {
     assert_eq!(own["scheduled_restart"], wanted);
     let cluster = get(running.http, "/cluster").await.json();
     let members = cluster["members"].as_array().expect("members");
-    let of = |name: &str| members.iter().find(|it| it["name"] == name).expect("it");
+    let of = |name: &str| members.iter().find(|member| member["name"] == name).expect("it");
     assert_eq!(of("a")["scheduled_restart"], wanted);
     assert_eq!(of("b").get("scheduled_restart"), None);
     let second = post(running.http, "/restart", Some(TOKEN), body).await;
@@ -1183,7 +1185,7 @@ async fn a_scheduled_restart_is_one_a_member_shown_and_deleted() {
     assert_eq!(
         conditions.of_unix_ms,
         Some(1_795_304_110_123),
-        "this server"
+        "the restart must be bound to the running postmaster"
     );
     let delete = || send_body(running.http, "DELETE", "/restart", Some(TOKEN), "");
     let (first, second) = (delete().await, delete().await);
@@ -1262,10 +1264,10 @@ async fn a_member_without_data_says_so() {
     assert_eq!(body.get("xlog"), None);
 }
 
-/// Begins, is under way, is complete: what each path says on the way, and who is let in.
+/// `/readiness` measures lag by replayed WAL, or by received WAL with `mode=write`.
 #[tokio::test]
 async fn readiness_counts_what_is_replayed_or_what_is_received() {
-    // It has received nearly everything, and replayed little of it.
+    // The standby has received nearly all WAL and replayed little of it.
     let running = serve(
         &World::new(board("b", standby(true, 0x100_0000))),
         None,
@@ -1286,14 +1288,14 @@ async fn readiness_counts_what_is_replayed_or_what_is_received() {
 
 #[tokio::test]
 async fn there_is_no_failsafe_mode_and_no_config_before_the_group_has_formed() {
-    let mut young = board("a", primary());
-    let mut state = (*young.state).clone();
+    let mut unformed = board("a", primary());
+    let mut state = (*unformed.state).clone();
     state.identity = None;
-    young.state = Arc::new(state);
-    let running = serve(&World::new(young), Some(TOKEN), None).await;
+    unformed.state = Arc::new(state);
+    let running = serve(&World::new(unformed), Some(TOKEN), None).await;
     for (path, code, text) in [
-        ("/config", 502, "the group has not formed yet"),
-        ("/failsafe", 502, "failsafe mode does not exist here"),
+        ("/config", 502, "the cluster has not formed yet"),
+        ("/failsafe", 502, "failsafe mode is not supported"),
     ] {
         let answer = get(running.http, path).await;
         assert_eq!((answer.code, answer.body.as_str()), (code, text));
@@ -1314,16 +1316,16 @@ async fn a_snapshot_is_404_until_it_is_complete_and_its_file_needs_the_token() {
     let http = running.http;
     let plain = r#"{"plain": true}"#;
     assert_eq!(post(http, "/snapshot", None, plain).await.code, 401);
-    for (body, words) in [
-        ("", "holds the whole database"),
-        ("[]", "an object is expected"),
+    for (body, expected) in [
+        ("", "contains the whole database"),
+        ("[]", "expected an object"),
         (r#"{"plain": 1, "colour": "red"}"#, "colour: unknown"),
-        (r#"{"recipients": ["age1short"]}"#, "is no public key"),
+        (r#"{"recipients": ["age1short"]}"#, "is not an age public key"),
         (r#"{"plain": true, "member": "w"}"#, "w is neither"),
     ] {
         let answer = post(http, "/snapshot", Some(TOKEN), body).await;
         assert!(matches!(answer.code, 400 | 412), "{body}: {}", answer.code);
-        assert!(answer.body.contains(words), "{body}: {}", answer.body);
+        assert!(answer.body.contains(expected), "{body}: {}", answer.body);
     }
     assert_eq!(
         get(http, "/snapshot").await.json(),
@@ -1339,7 +1341,7 @@ async fn a_snapshot_is_404_until_it_is_complete_and_its_file_needs_the_token() {
     assert_eq!(
         get(http, &tar).await.code,
         401,
-        "not even whether it is there"
+        "must not reveal whether the file exists"
     );
     let early = send_body(http, "GET", &tar, Some(TOKEN), "").await;
     assert_eq!(early.code, 404);
@@ -1378,7 +1380,7 @@ async fn a_snapshot_is_404_until_it_is_complete_and_its_file_needs_the_token() {
     let known = get(http, &format!("/snapshot/{uuid}")).await.json();
     assert_eq!(known["members"]["a"]["status"], "completed");
     assert_eq!(known["members"]["b"]["status"], "missing");
-    // A file of another size is none, and its bytes do not go out.
+    // A file that is missing or has the wrong size is not served.
     let path = world.snapshots.path().join(format!("{uuid}.tar"));
     for wrong in [None, Some("too short")] {
         if let Some(text) = wrong {

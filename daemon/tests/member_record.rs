@@ -1,6 +1,7 @@
-//! What a member has promised survives a power cut: nobody is told of a promise that is not on disk.
+//! Tests that a change of the member record is durable when it is acknowledged, so that a power cut
+//! cannot revert it.
 //!
-//! Needs root (a loop device); without it the test fails and says so.
+//! Needs root for a loop device, and fails without it.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -22,18 +23,18 @@ async fn a_power_cut_takes_back_no_promise() {
     let mounted = Mounted::image(&disk, &folder.path().join("live"));
     let record = DurableRecord::open(&mounted.0).unwrap();
     for epoch in (1..=PROMISES).map(Epoch) {
-        let told = record.change(move |kept| {
-            kept.min_epoch = epoch;
-            kept.used = epoch;
+        let written = record.change(move |stored| {
+            stored.min_epoch = epoch;
+            stored.used = epoch;
         });
-        told.await.unwrap();
+        written.await.unwrap();
         cut_power(&disk, &copied);
         let after = Mounted::image(&copied, &folder.path().join("after"));
-        let kept = DurableRecord::open(&after.0).unwrap().get();
+        let stored = DurableRecord::open(&after.0).unwrap().get();
         assert_eq!(
-            (kept.min_epoch, kept.used),
+            (stored.min_epoch, stored.used),
             (epoch, epoch),
-            "a promise is lost with the power"
+            "the power cut lost an acknowledged change"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Planned work over gRPC on a hand-made board: what is taken, what is refused and with which code, and
-//! what members show of it.
+//! Tests scheduled operations and maintenance over gRPC: what is accepted, the error codes, and
+//! what `status` and `explain` show.
 
 mod edges;
 
@@ -67,7 +67,7 @@ async fn a_switchover_is_scheduled_once_shown_by_status_and_explain_and_taken_ba
         dry_run: true,
         ..switchover("r1", "a", "b")
     };
-    let reply = client.schedule(with_token(dry)).await.expect("would do");
+    let reply = client.schedule(with_token(dry)).await.expect("the dry run succeeds");
     let notes = reply.into_inner().notes;
     assert!(
         notes.contains(&"b would become primary".to_owned()),
@@ -88,10 +88,10 @@ async fn a_switchover_is_scheduled_once_shown_by_status_and_explain_and_taken_ba
     assert_eq!(
         world.now().state.schedules.len(),
         1,
-        "asked twice, done once"
+        "a repeated request must be idempotent"
     );
     let second = client.schedule(with_token(switchover("r2", "", "b"))).await;
-    let second = second.expect_err("there is one");
+    let second = second.expect_err("a switchover is already scheduled");
     assert_eq!(second.code(), Code::FailedPrecondition);
     assert!(second.message().contains(FUTURE), "{second}");
 
@@ -102,9 +102,9 @@ async fn a_switchover_is_scheduled_once_shown_by_status_and_explain_and_taken_ba
     let member = "b".to_owned();
     let lines = admin.explain(v1::ExplainRequest { member }).await;
     let lines = lines.expect("open").into_inner().lines;
-    let line = lines.iter().find(|it| it.code == "scheduled");
+    let line = lines.iter().find(|line| line.code == "scheduled");
     assert_eq!(
-        line.map(|it| it.text.as_str()),
+        line.map(|line| line.text.as_str()),
         Some("switchover from a to b at 2999-12-31T23:00:00+01:00, by tester")
     );
 
@@ -113,15 +113,15 @@ async fn a_switchover_is_scheduled_once_shown_by_status_and_explain_and_taken_ba
         dry_run: true,
         ..unschedule(what.clone())
     };
-    client.unschedule(with_token(dry)).await.expect("would do");
+    client.unschedule(with_token(dry)).await.expect("the dry run succeeds");
     assert_eq!(world.now().state.schedules.len(), 1);
-    let taken = client
+    let cancelled = client
         .unschedule(with_token(unschedule(what.clone())))
         .await;
-    let taken = taken.expect("taken back").into_inner().schedule;
-    assert_eq!(taken.map(|it| it.id).as_deref(), Some("r1"));
+    let cancelled = cancelled.expect("cancelled").into_inner().schedule;
+    assert_eq!(cancelled.map(|schedule| schedule.id).as_deref(), Some("r1"));
     let none = client.unschedule(with_token(unschedule(what))).await;
-    let none = none.expect_err("nothing is left");
+    let none = none.expect_err("nothing is left to cancel");
     assert_eq!(
         (none.code(), none.message()),
         (Code::NotFound, "no switchover is scheduled")
@@ -145,9 +145,9 @@ async fn a_restart_is_scheduled_with_its_conditions_and_what_is_against_them_now
     assert_eq!(
         notes,
         [
-            "now b is replica, not primary",
-            "now b runs 15.20, which is not below 15.20",
-            "now b waits for no restart"
+            "b currently is replica, not primary",
+            "b currently runs version 15.20, which is not older than 15.20",
+            "b currently has no pending restart"
         ]
     );
     let slot = Slot::Restart(name("b"));
@@ -163,10 +163,10 @@ async fn a_restart_is_scheduled_with_its_conditions_and_what_is_against_them_now
     assert_eq!(known.work, Work::Restart { member, conditions });
     let of = |member: &str| v1::unschedule_request::What::RestartOf(member.to_owned());
     let none = client.unschedule(with_token(unschedule(of("a")))).await;
-    let none = none.expect_err("of b, not of a");
+    let none = none.expect_err("the restart is scheduled for b, not a");
     assert_eq!(none.code(), Code::NotFound);
-    let taken = client.unschedule(with_token(unschedule(of("b")))).await;
-    taken.expect("taken back");
+    let cancelled = client.unschedule(with_token(unschedule(of("b")))).await;
+    cancelled.expect("cancelled");
 }
 
 #[tokio::test]
@@ -190,7 +190,7 @@ async fn maintenance_begins_is_shown_and_ends_and_what_cannot_be_is_refused() {
     let dry = client
         .begin_maintenance(with_token(on("b", 60, true)))
         .await;
-    dry.expect("it would do");
+    dry.expect("the dry run succeeds");
     assert!(lock(&world.proposed).is_empty());
     let begun = client
         .begin_maintenance(with_token(on("b", 60, false)))
@@ -206,12 +206,12 @@ async fn maintenance_begins_is_shown_and_ends_and_what_cannot_be_is_refused() {
     );
     let ended = client.end_maintenance(with_token(off("b"))).await;
     let ended = ended.expect("ended").into_inner().maintenance;
-    assert_eq!(ended.map(|it| it.member).as_deref(), Some("b"));
-    for (asked, code, words) in [
+    assert_eq!(ended.map(|maintenance| maintenance.member).as_deref(), Some("b"));
+    for (asked, code, expected) in [
         (
             on("a", 60, false),
             Code::FailedPrecondition,
-            "hand over first",
+            "switch over first",
         ),
         (on("zz", 60, false), Code::FailedPrecondition, "no member"),
         (on("b", 0, false), Code::InvalidArgument, "for_s: 0"),
@@ -219,20 +219,20 @@ async fn maintenance_begins_is_shown_and_ends_and_what_cannot_be_is_refused() {
         (on("B!", 60, false), Code::InvalidArgument, "member"),
     ] {
         let refused = client.begin_maintenance(with_token(asked)).await;
-        let refused = refused.expect_err(words);
+        let refused = refused.expect_err(expected);
         assert_eq!(refused.code(), code, "{refused}");
-        assert!(refused.message().contains(words), "{words}: {refused}");
+        assert!(refused.message().contains(expected), "{expected}: {refused}");
     }
     let none = client.end_maintenance(with_token(off("b"))).await;
-    let none = none.expect_err("it has ended");
+    let none = none.expect_err("maintenance has already ended");
     assert_eq!(
         (none.code(), none.message()),
         (Code::FailedPrecondition, "b is not in maintenance")
     );
-    let stranger = client
+    let anonymous = client
         .begin_maintenance(Request::new(on("b", 60, false)))
         .await;
-    let code = stranger.expect_err("no token").code();
+    let code = anonymous.expect_err("no token").code();
     assert_eq!(code, Code::Unauthenticated);
 }
 
@@ -253,13 +253,13 @@ async fn all_that_is_wrong_is_told_at_once_and_nothing_is_changed() {
     };
     let refused = client.schedule(with_token(bad)).await.expect_err("bad");
     assert_eq!(refused.code(), Code::InvalidArgument);
-    for words in [
+    for expected in [
         "there is no member `zz`",
-        "role: `king` is none of primary, replica, standby_leader",
+        "role: invalid value `king`, expected one of primary, replica, standby_leader",
         "X.Y or X.Y.Z is accepted: 9.6",
         "at: `2999-12-31T23:00:00`: Timezone information is mandatory for the scheduled restart",
     ] {
-        assert!(refused.message().contains(words), "{words}: {refused}");
+        assert!(refused.message().contains(expected), "{expected}: {refused}");
     }
     assert_eq!(refused.message().lines().count(), 4, "{refused}");
     let witness = client.schedule(with_token(switchover("r1", "", "w"))).await;
@@ -285,10 +285,10 @@ async fn planned_work_needs_the_token_and_a_leader_and_is_refused_while_paused()
     let open = client.unschedule(unschedule(what.clone())).await;
     assert_eq!(open.expect_err("no token").code(), Code::Unauthenticated);
     *lock(&world.answer) = Script::NoLeader;
-    let nobody = client.schedule(with_token(switchover("r1", "", "b"))).await;
-    assert_eq!(nobody.expect_err("no leader").code(), Code::Unavailable);
-    let nobody = client.unschedule(with_token(unschedule(what))).await;
-    assert_eq!(nobody.expect_err("no leader").code(), Code::Unavailable);
+    let leaderless = client.schedule(with_token(switchover("r1", "", "b"))).await;
+    assert_eq!(leaderless.expect_err("no leader").code(), Code::Unavailable);
+    let leaderless = client.unschedule(with_token(unschedule(what))).await;
+    assert_eq!(leaderless.expect_err("no leader").code(), Code::Unavailable);
     *lock(&world.answer) = Script::Succeeds;
     let by = "me".to_owned();
     world.propose(Command::Pause { by }).await.expect("paused");

@@ -1,4 +1,4 @@
-//! Members of one group in one process: real stores, real gRPC over loopback, no PostgreSQL.
+//! Tests a Raft group in one process, with real stores and gRPC over loopback, without PostgreSQL.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -33,11 +33,11 @@ use tokio_stream::wrappers::TcpListenerStream;
 const LIMIT: Duration = Duration::from_secs(60);
 const SECRET: &[u8] = b"a secret of the tests only";
 
-/// Polls until `look` finds something; says what it last saw when it gives up.
-async fn wait_until<T, S: Debug>(what: &str, mut look: impl FnMut() -> Result<T, S>) -> T {
+/// Polls until `poll` returns `Ok`. On timeout, panics with the last error.
+async fn wait_until<T, S: Debug>(what: &str, mut poll: impl FnMut() -> Result<T, S>) -> T {
     let until = Instant::now() + LIMIT;
     loop {
-        match look() {
+        match poll() {
             Ok(found) => return found,
             Err(seen) if Instant::now() > until => panic!("{what}: last saw {seen:?}"),
             Err(_) => sleep(Duration::from_millis(5)).await,
@@ -45,7 +45,7 @@ async fn wait_until<T, S: Debug>(what: &str, mut look: impl FnMut() -> Result<T,
     }
 }
 
-/// Links that lose messages.
+/// The directed links that drop all messages.
 #[derive(Default)]
 struct Cuts(Mutex<BTreeSet<(u64, u64)>>);
 
@@ -70,7 +70,7 @@ impl Cuts {
     }
 }
 
-/// One place where a member may run.
+/// A host on which a member can run.
 struct Host {
     name: MemberName,
     address: SocketAddr,
@@ -101,7 +101,7 @@ fn name(text: &str) -> MemberName {
 }
 
 impl Group {
-    /// Hosts `a`, `b`, … with empty disks, nothing running.
+    /// Creates hosts `a`, `b`, … with empty disks and nothing running.
     async fn of(count: usize) -> Group {
         // `RUST_LOG=openraft=info,clusterd=debug` shows what happened.
         let _ = tracing_subscriber::fmt()
@@ -112,8 +112,8 @@ impl Group {
             .try_init();
         let folder = tempfile::tempdir().unwrap();
         let mut hosts = Vec::new();
-        for place in 0..count {
-            let text = char::from(b'a' + u8::try_from(place).unwrap()).to_string();
+        for index in 0..count {
+            let text = char::from(b'a' + u8::try_from(index).unwrap()).to_string();
             // The port is free again when the listener is dropped.
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             hosts.push(Host {
@@ -127,7 +127,7 @@ impl Group {
             hosts,
             cuts: Arc::default(),
             failures: Arc::default(),
-            // The slowest preset: the tests must not fail because the machine is busy.
+            // Use the slowest preset, so that a busy machine does not fail the tests.
             times: Preset::Wan.times(),
             data_dirs: BTreeMap::new(),
             snapshot_every: 500,
@@ -135,7 +135,7 @@ impl Group {
         }
     }
 
-    /// As [`Group::of`], formed.
+    /// Like [`Group::of`], but also starts all members and forms the group.
     async fn formed(count: usize) -> Group {
         let mut group = Group::of(count).await;
         group.start_all().await;
@@ -143,11 +143,11 @@ impl Group {
     }
 
     async fn start_all(&mut self) {
-        for place in 0..self.hosts.len() {
-            self.launch(place).await;
+        for index in 0..self.hosts.len() {
+            self.launch(index).await;
         }
-        for place in 0..self.hosts.len() {
-            self.started(place).await;
+        for index in 0..self.hosts.len() {
+            self.started(index).await;
         }
     }
 
@@ -162,13 +162,13 @@ impl Group {
             .collect()
     }
 
-    async fn launch(&mut self, place: usize) {
+    async fn launch(&mut self, index: usize) {
         let list = self.list();
-        self.launch_with(place, list).await;
+        self.launch_with(index, list).await;
     }
 
-    async fn launch_with(&mut self, place: usize, members: Vec<ListedMember>) {
-        let host = &mut self.hosts[place];
+    async fn launch_with(&mut self, index: usize, members: Vec<ListedMember>) {
+        let host = &mut self.hosts[index];
         assert!(host.running.is_none());
         let inbox = Inbox::new(ClusterSecret::new(SECRET));
         let listener = TcpListener::bind(host.address).await.unwrap();
@@ -212,20 +212,20 @@ impl Group {
         });
     }
 
-    async fn started(&mut self, place: usize) {
-        let running = self.hosts[place].running.as_mut().unwrap();
+    async fn started(&mut self, index: usize) {
+        let running = self.hosts[index].running.as_mut().unwrap();
         let starting = running.starting.take().unwrap();
         let store = timeout(LIMIT, starting).await.unwrap_or_else(|_| {
             panic!(
-                "member {place} does not start: {:?}",
+                "member {index} does not start: {:?}",
                 *running.inbox.status().borrow()
             )
         });
         running.store = Some(store.unwrap().unwrap());
     }
 
-    fn store(&self, place: usize) -> &ClusterStore {
-        self.hosts[place]
+    fn store(&self, index: usize) -> &ClusterStore {
+        self.hosts[index]
             .running
             .as_ref()
             .unwrap()
@@ -235,22 +235,22 @@ impl Group {
     }
 
     fn stores(&self) -> impl Iterator<Item = (usize, &ClusterStore)> {
-        self.hosts.iter().enumerate().filter_map(|(place, host)| {
+        self.hosts.iter().enumerate().filter_map(|(index, host)| {
             host.running
                 .as_ref()
                 .and_then(|running| running.store.as_ref())
-                .map(|s| (place, s))
+                .map(|s| (index, s))
         })
     }
 
-    async fn stop(&mut self, place: usize) {
-        let running = self.hosts[place].running.take().unwrap();
+    async fn stop(&mut self, index: usize) {
+        let running = self.hosts[index].running.take().unwrap();
         if let Some(starting) = running.starting {
             starting.abort();
             let _ = starting.await;
         }
         running.inbox.detach();
-        // Closes the connections too: a process that ends would.
+        // Also closes the connections, as a process exit would.
         let _ = running.end_server.send(());
         timeout(LIMIT, running.server).await.unwrap().unwrap();
         if let Some(store) = running.store {
@@ -258,28 +258,29 @@ impl Group {
         }
     }
 
-    /// The place of a leader that is ready, among `places`.
-    async fn leader_among(&self, places: &[usize]) -> usize {
+    /// Waits for a ready leader among the hosts `indexes` and returns its index.
+    async fn leader_among(&self, indexes: &[usize]) -> usize {
         wait_until("a ready leader", || {
             let roles: Vec<_> = self
                 .stores()
-                .filter(|(place, _)| places.contains(place))
-                .map(|(place, store)| (place, store.role().borrow().clone()))
+                .filter(|(index, _)| indexes.contains(index))
+                .map(|(index, store)| (index, store.role().borrow().clone()))
                 .collect();
             roles
                 .iter()
                 .find(|(_, role)| role.is_ready && !role.is_silent)
-                .map(|(place, _)| *place)
+                .map(|(index, _)| *index)
                 .ok_or(roles)
         })
         .await
     }
 
-    /// Something is committed by a leader among `places`; a busy machine may change it meanwhile.
-    async fn commit_among(&self, places: &[usize]) {
+    /// Commits an entry through a leader among `indexes`. Retries, because the leader may change on
+    /// a busy machine.
+    async fn commit_among(&self, indexes: &[usize]) {
         let until = Instant::now() + LIMIT;
         loop {
-            let leader = self.leader_among(places).await;
+            let leader = self.leader_among(indexes).await;
             match self.store(leader).propose(Command::SettleLease).await {
                 Ok(_) => return,
                 Err(error) => assert!(Instant::now() < until, "nothing is committed: {error}"),
@@ -292,24 +293,24 @@ impl Group {
         self.leader_among(&all).await
     }
 
-    fn others(&self, place: usize) -> Vec<usize> {
+    fn others(&self, index: usize) -> Vec<usize> {
         (0..self.hosts.len())
-            .filter(|other| *other != place)
+            .filter(|other| *other != index)
             .collect()
     }
 
-    fn node(&self, place: usize) -> u64 {
-        self.store(place).identity().node_id
+    fn node(&self, index: usize) -> u64 {
+        self.store(index).identity().node_id
     }
 
     async fn all_applied(&self, index: u64) {
-        for (place, store) in self.stores() {
-            wait_until("everybody applies", || {
+        for (position, store) in self.stores() {
+            wait_until("all members apply the entry", || {
                 let at = store.state().index;
                 if at >= index {
                     Ok(())
                 } else {
-                    Err((place, at, index))
+                    Err((position, at, index))
                 }
             })
             .await;
@@ -337,7 +338,7 @@ async fn grant_to_a(leader: &ClusterStore) {
             generation: Generation(identity.generation),
         },
         members,
-        // The lease and the group: no rule holds a Grant up.
+        // Async mode, so that no sync quorum blocks the `Grant`.
         settings: Box::new(Settings {
             mode: Mode::Async,
             ..Settings::default()
@@ -447,17 +448,17 @@ async fn a_leader_confirms_a_renewal_only_to_the_holder_of_the_epoch() {
         .renew(&name("a"), Epoch(1), Incarnation(1))
         .await
         .unwrap();
-    // D is a setting of the cluster, not of Raft's timers.
+    // The lease duration is a cluster setting, independent of the Raft timers.
     assert_eq!(answer.lease, Preset::Lan.times().lease);
     assert_eq!(answer.newest_rule, RuleId(1));
     assert!(!leader.granter(|granter, _| granter.lease_waited_out()));
-    for (member, epoch, life) in [("b", 1, 1), ("a", 2, 1), ("a", 0, 1), ("a", 1, 2)] {
+    for (member, epoch, incarnation) in [("b", 1, 1), ("a", 2, 1), ("a", 0, 1), ("a", 1, 2)] {
         let refused = leader
-            .renew(&name(member), Epoch(epoch), Incarnation(life))
+            .renew(&name(member), Epoch(epoch), Incarnation(incarnation))
             .await;
         assert!(
             matches!(refused, Err(RenewRefused::NotGranted { .. })),
-            "{member} {epoch} {life}: {refused:?}"
+            "{member} {epoch} {incarnation}: {refused:?}"
         );
     }
     let revoke = Command::Revoke {
@@ -490,17 +491,18 @@ async fn a_leader_confirms_a_renewal_only_to_the_holder_of_the_epoch() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_a_quorum_refuses_renewals_and_writes() {
     let group = Group::formed(3).await;
-    let place = group.leader().await;
-    let leader = group.store(place);
+    let index = group.leader().await;
+    let leader = group.store(index);
     grant_to_a(leader).await;
     leader
         .renew(&name("a"), Epoch(1), Incarnation(1))
         .await
         .unwrap();
-    for other in group.others(place) {
-        group.cuts.cut_both(group.node(place), group.node(other));
+    for other in group.others(index) {
+        group.cuts.cut_both(group.node(index), group.node(other));
     }
-    // From the first message lost on: nothing may be confirmed, although it still leads.
+    // From the first lost message on, no renewal may be confirmed, although the node is still
+    // leader.
     let begun = Instant::now();
     let base = leader.granter(|granter, _| granter.stamp() - granter.base_age());
     while begun.elapsed() < Duration::from_secs(2) {
@@ -517,7 +519,7 @@ async fn a_leader_without_a_quorum_refuses_renewals_and_writes() {
     let base_now = leader.granter(|granter, _| granter.stamp() - granter.base_age());
     assert_eq!(base_now, base, "an unconfirmed renewal moved the base");
     assert!(leader.propose(pause("lost")).await.is_err());
-    let next = group.leader_among(&group.others(place)).await;
+    let next = group.leader_among(&group.others(index)).await;
     let refused = group
         .store(next)
         .renew(&name("b"), Epoch(1), Incarnation(1))
@@ -546,48 +548,48 @@ async fn a_leader_without_a_quorum_refuses_renewals_and_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_lost_in_one_direction_do_not_block_an_election() {
     let group = Group::formed(3).await;
-    let place = group.leader().await;
-    let others = group.others(place);
-    // Heartbeats arrive, so both followers keep their vote lease; no answer comes back.
+    let index = group.leader().await;
+    let others = group.others(index);
+    // Heartbeats arrive, so both followers keep their vote lease, but the replies are lost.
     for other in &others {
-        group.cuts.cut(group.node(*other), group.node(place));
+        group.cuts.cut(group.node(*other), group.node(index));
     }
     group.commit_among(&others).await;
 }
 
-/// The library has no pre-vote: a member that nobody answers would raise its term with every election,
-/// and depose the leader when it is back.
+/// openraft has no pre-vote: an isolated member would raise its term with every election, and
+/// depose the leader when it reconnects.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_cut_off_called_no_elections_and_deposes_nobody() {
     let group = Group::formed(3).await;
-    let place = group.leader().await;
-    let leader = group.store(place);
+    let index = group.leader().await;
+    let leader = group.store(index);
     grant_to_a(leader).await;
     let vote = leader.role().borrow().vote;
-    let lonely = group.others(place)[0];
-    let alone = group.store(lonely);
-    // A quorum elects without it.
-    wait_until("it has heard of the leader", || {
+    let isolated = group.others(index)[0];
+    let alone = group.store(isolated);
+    // The leader may have been elected without this member.
+    wait_until("the follower knows the leader", || {
         let role = alone.role().borrow().clone();
         if role.vote == vote { Ok(()) } else { Err(role) }
     })
     .await;
-    for other in group.others(lonely) {
-        group.cuts.cut_both(group.node(lonely), group.node(other));
+    for other in group.others(isolated) {
+        group.cuts.cut_both(group.node(isolated), group.node(other));
     }
     let until = Instant::now() + group.times.election_max * 8;
     while Instant::now() < until {
-        assert_eq!(alone.role().borrow().vote, vote, "it called an election");
+        assert_eq!(alone.role().borrow().vote, vote, "the isolated member started an election");
         sleep(Duration::from_millis(20)).await;
     }
     group.cuts.heal();
     leader.propose(pause("back")).await.unwrap();
-    wait_until("it follows the same leader", || {
+    wait_until("the member follows the same leader", || {
         let role = alone.role().borrow().clone();
         let known = alone.state();
         let of_a = known.state.members.get(&name("a"));
-        let is_told = of_a.is_some_and(|it| it.addresses.http == "back");
-        if is_told && role.leader == Some(NodeId(group.node(place))) {
+        let is_applied = of_a.is_some_and(|member| member.addresses.http == "back");
+        if is_applied && role.leader == Some(NodeId(group.node(index))) {
             Ok(())
         } else {
             Err(role)
@@ -600,12 +602,12 @@ async fn a_member_that_was_cut_off_called_no_elections_and_deposes_nobody() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_sees_only_the_bridge_lets_the_others_elect() {
     let mut group = Group::formed(5).await;
-    let place = group.leader().await;
-    let others = group.others(place);
+    let index = group.leader().await;
+    let others = group.others(index);
     let (bridge, dead) = (others[0], others[3]);
     group.stop(dead).await;
     for other in [others[1], others[2]] {
-        group.cuts.cut_both(group.node(place), group.node(other));
+        group.cuts.cut_both(group.node(index), group.node(other));
     }
     group.commit_among(&[bridge, others[1], others[2]]).await;
 }
@@ -613,21 +615,21 @@ async fn a_leader_that_sees_only_the_bridge_lets_the_others_elect() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_leader_is_not_ready_before_an_entry_of_its_own() {
     let mut group = Group::formed(3).await;
-    let place = group.leader().await;
-    grant_to_a(group.store(place)).await;
-    let before = group.store(place).role().borrow().vote.unwrap();
-    // Nobody may take over meanwhile, and nobody may answer the restarted leader.
-    let others = group.others(place);
+    let index = group.leader().await;
+    grant_to_a(group.store(index)).await;
+    let before = group.store(index).role().borrow().vote.unwrap();
+    // Prevent another member from taking over, and drop the replies to the restarted leader.
+    let others = group.others(index);
     for other in &others {
-        group.cuts.cut(group.node(*other), group.node(place));
+        group.cuts.cut(group.node(*other), group.node(index));
     }
-    let node = group.node(place);
-    group.stop(place).await;
-    group.launch(place).await;
-    group.started(place).await;
-    let store = group.store(place);
+    let node = group.node(index);
+    group.stop(index).await;
+    group.launch(index).await;
+    group.started(index).await;
+    let store = group.store(index);
     assert_eq!(store.identity().node_id, node);
-    let role = wait_until("it resumes", || {
+    let role = wait_until("the restarted member resumes as leader", || {
         let role = store.role().borrow().clone();
         if role.is_leader { Ok(role) } else { Err(role) }
     })
@@ -663,21 +665,21 @@ async fn log_and_snapshots_stay_bounded_and_a_late_member_catches_up() {
     let mut group = Group::of(3).await;
     group.snapshot_every = 50;
     group.start_all().await;
-    let place = group.leader().await;
-    grant_to_a(group.store(place)).await;
-    let late = group.others(place)[0];
+    let index = group.leader().await;
+    grant_to_a(group.store(index)).await;
+    let late = group.others(index)[0];
     group.stop(late).await;
     let mut last = 0;
     for turn in 0..300 {
         last = group
-            .store(place)
+            .store(index)
             .write(pause(&turn.to_string()))
             .await
             .unwrap()
             .index;
     }
-    wait_until("the log is cut", || {
-        let kept = group.store(place).kept_entries();
+    wait_until("the log is purged", || {
+        let kept = group.store(index).kept_entries();
         if kept <= 50 + 20 + 64 {
             Ok(())
         } else {
@@ -693,11 +695,11 @@ async fn log_and_snapshots_stay_bounded_and_a_late_member_catches_up() {
             .addresses
             .http,
         "299",
-        "by snapshot: the entries are gone"
+        "must catch up by snapshot, since the entries are purged"
     );
     assert!(group.store(late).kept_entries() < 200);
-    for place in 0..3 {
-        group.stop(place).await;
+    for index in 0..3 {
+        group.stop(index).await;
     }
     group.start_all().await;
     group.leader().await;
@@ -711,7 +713,7 @@ async fn the_group_waits_for_every_listed_member() {
     group.launch(0).await;
     group.launch(1).await;
     let status = group.hosts[0].running.as_ref().unwrap().inbox.status();
-    wait_until("it says for whom it waits", || {
+    wait_until("the status names the missing member", || {
         let now = status.borrow().clone();
         match &now {
             GroupStatus::Waiting(why) if why.contains("waiting for c: unreachable") => Ok(()),
@@ -735,11 +737,11 @@ async fn the_group_waits_for_every_listed_member() {
         sleep(Duration::from_millis(10)).await;
     }
     group.launch(2).await;
-    for place in 0..3 {
-        group.started(place).await;
+    for index in 0..3 {
+        group.started(index).await;
     }
-    let ids: Vec<u64> = (0..3).map(|place| group.node(place)).collect();
-    assert_eq!(ids, [1, 2, 3], "places in the sorted list");
+    let ids: Vec<u64> = (0..3).map(|index| group.node(index)).collect();
+    assert_eq!(ids, [1, 2, 3], "node ids are the positions in the sorted member list");
     group.leader().await;
 }
 
@@ -753,7 +755,7 @@ async fn different_lists_and_foreign_data_do_not_form_a_group() {
     other_list[0].address = "127.0.0.1:1".to_owned();
     group.launch_with(1, other_list).await;
     let status = group.hosts[0].running.as_ref().unwrap().inbox.status();
-    let says = async |text: &str| {
+    let wait_for_status = async |text: &str| {
         wait_until(text, || {
             let now = status.borrow().clone();
             match &now {
@@ -763,10 +765,10 @@ async fn different_lists_and_foreign_data_do_not_form_a_group() {
         })
         .await;
     };
-    says("the member list of b differs").await;
+    wait_for_status("the member list of b differs").await;
     group.stop(1).await;
     group.launch(1).await;
-    says("the data directory of c is ours").await;
+    wait_for_status("the data directory of c has state \"ours\"").await;
     group.stop(2).await;
     group.data_dirs.insert(
         "c".to_owned(),
@@ -783,12 +785,12 @@ async fn different_lists_and_foreign_data_do_not_form_a_group() {
     group.stop(1).await;
     group.launch(1).await;
     group.launch(2).await;
-    says("b and c each bring a database").await;
+    wait_for_status("b and c each have an existing database").await;
     group.stop(1).await;
     group.data_dirs.remove("b");
     group.launch(1).await;
-    for place in 0..3 {
-        group.started(place).await;
+    for index in 0..3 {
+        group.started(index).await;
     }
     group.leader().await;
 }
@@ -819,7 +821,7 @@ async fn a_wiped_member_is_let_in_under_a_new_id_and_never_votes_under_the_old_o
     std::fs::remove_dir_all(&group.hosts[wiped].folder).unwrap();
     group.launch(wiped).await;
     let status = group.hosts[wiped].running.as_ref().unwrap().inbox.status();
-    wait_until("it says what would help", || {
+    wait_until("the status names the remedy", || {
         let now = status.borrow().clone();
         match &now {
             GroupStatus::Waiting(why) if why.contains("clusterctl members replace") => Ok(()),
@@ -829,7 +831,7 @@ async fn a_wiped_member_is_let_in_under_a_new_id_and_never_votes_under_the_old_o
     .await;
     let store = group.store(leader).clone();
     let member = group.hosts[wiped].name.clone();
-    let joiners = wait_until("the leader hears it", || {
+    let joiners = wait_until("the leader sees the join request", || {
         let joiners = store.joiners();
         if joiners.is_empty() {
             Err("nobody")
@@ -864,11 +866,11 @@ async fn a_wiped_member_is_let_in_under_a_new_id_and_never_votes_under_the_old_o
         .unwrap()
         .index;
     group.all_applied(last).await;
-    // The new voter counts: with the third one gone there is still a quorum.
+    // The new voter counts: there is still a quorum without the third member.
     let third = group
         .others(leader)
         .into_iter()
-        .find(|place| *place != wiped)
+        .find(|index| *index != wiped)
         .unwrap();
     group.stop(third).await;
     group.commit_among(&[leader, wiped]).await;
@@ -898,7 +900,7 @@ async fn a_store_put_back_is_noticed_by_the_peers_when_both_of_its_files_are_old
     copy(&saved, &folder);
     group.launch(victim).await;
     group.started(victim).await;
-    let why = wait_until("it is told", || {
+    let why = wait_until("the rollback is reported", || {
         let failures = group.failures.lock().unwrap().clone();
         failures.first().cloned().ok_or("no failure yet")
     })
@@ -926,10 +928,10 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_without_the_secret_is_not_answered() {
     let group = Group::formed(3).await;
-    let place = group.leader().await;
+    let index = group.leader().await;
     let inbox = Inbox::new(ClusterSecret::new(b"another secret altogether"));
-    let host = &group.hosts[place];
-    let door = host.running.as_ref().unwrap().inbox.door().unwrap();
+    let host = &group.hosts[index];
+    let handler = host.running.as_ref().unwrap().inbox.door().unwrap();
     let call = clusterd::raft::handshake::Call {
         cluster_id: "",
         generation: 0,
@@ -938,12 +940,12 @@ async fn a_stranger_without_the_secret_is_not_answered() {
         method: "Probe",
     };
     let proof = inbox.secret().proof(&call);
-    assert!(door.probed("b", host.name.as_str(), &proof).is_err());
+    assert!(handler.probed("b", host.name.as_str(), &proof).is_err());
     let proof = ClusterSecret::new(SECRET).proof(&call);
-    assert!(door.probed("b", host.name.as_str(), &proof).is_ok());
+    assert!(handler.probed("b", host.name.as_str(), &proof).is_ok());
 }
 
-/// Asks for a vote in a far term, as somebody who knows the secret; what was answered.
+/// Sends a vote request for `term`, authenticated with the cluster secret.
 async fn ask_for_vote(
     host: &Host,
     cluster: (&str, u64),
@@ -981,8 +983,8 @@ async fn ask_for_vote(
 async fn a_member_answers_only_to_its_own_id_in_its_own_cluster_and_generation() {
     let group = Group::formed(3).await;
     let leader = group.leader().await;
-    let place = group.others(leader)[0];
-    let store = group.store(place);
+    let index = group.others(leader)[0];
+    let store = group.store(index);
     let own = store.identity();
     let from = group.node(leader);
     let cluster = own.cluster_id.as_str();
@@ -998,23 +1000,23 @@ async fn a_member_answers_only_to_its_own_id_in_its_own_cluster_and_generation()
         ),
         ((cluster, 2), own.node_id, "not generation 2 of"),
     ];
-    for (claimed, to, sentence) in cases {
-        let refused = ask_for_vote(&group.hosts[place], claimed, (from, to), 1000).await;
-        let status = refused.expect_err("a message for somebody else was answered");
+    for (claimed, to, expected) in cases {
+        let refused = ask_for_vote(&group.hosts[index], claimed, (from, to), 1000).await;
+        let status = refused.expect_err("a misaddressed message was accepted");
         assert_eq!(status.code(), tonic::Code::FailedPrecondition, "{status}");
-        assert!(status.message().contains(sentence), "{status}");
+        assert!(status.message().contains(expected), "{status}");
     }
-    // The library saw none of them, so no term was raised, and the group did not notice.
+    // None of the requests reached openraft, so the term and the leader are unchanged.
     assert_eq!(store.role().borrow().vote, before);
     let again = group.leader().await;
     assert_eq!(again, leader);
-    // The right address is the only difference: this one gets through to the library.
+    // The same request, correctly addressed, does reach openraft.
     let until = Instant::now() + wait + LIMIT;
     loop {
         let target = (from, own.node_id);
-        match ask_for_vote(&group.hosts[place], (cluster, 1), target, 0).await {
+        match ask_for_vote(&group.hosts[index], (cluster, 1), target, 0).await {
             Ok(()) => break,
-            // A member that has just started answers no vote yet.
+            // A member that has just started does not answer vote requests yet.
             Err(status) if status.code() == tonic::Code::Aborted => {
                 assert!(Instant::now() < until, "{status}");
                 sleep(Duration::from_millis(50)).await;
@@ -1026,17 +1028,18 @@ async fn a_member_answers_only_to_its_own_id_in_its_own_cluster_and_generation()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forming_that_was_cut_off_goes_on_with_the_same_cluster() {
-    // As a crash of the first member leaves it: its own identity on disk, `b` told, `c` not.
+    // The state after a crash of the first member during formation: `a` and `b` have their identity
+    // on disk, `c` does not.
     let mut group = Group::of(3).await;
     let identity = founders_identity(&group);
-    for (place, founders) in [(0, identity.founders.clone()), (1, Vec::new())] {
-        let node_id = place as u64 + 1;
+    for (index, founders) in [(0, identity.founders.clone()), (1, Vec::new())] {
+        let node_id = index as u64 + 1;
         let mine = raft::Identity {
             node_id,
             founders,
             ..identity.clone()
         };
-        let host = &group.hosts[place];
+        let host = &group.hosts[index];
         let failure = raft::Failure::new(Arc::new(|_| {}));
         let store =
             raft::log_store::LogStore::open(&host.folder, host.name.as_str(), failure).unwrap();
@@ -1046,7 +1049,7 @@ async fn a_forming_that_was_cut_off_goes_on_with_the_same_cluster() {
     group.launch(2).await;
     group.launch(1).await;
     let status = group.hosts[2].running.as_ref().unwrap().inbox.status();
-    wait_until("it does not form a second cluster", || {
+    wait_until("c waits instead of forming a second cluster", || {
         let now = status.borrow().clone();
         match &now {
             GroupStatus::Waiting(why) if why.contains("being formed") => Ok(()),
@@ -1055,13 +1058,13 @@ async fn a_forming_that_was_cut_off_goes_on_with_the_same_cluster() {
     })
     .await;
     group.launch(0).await;
-    for place in 0..3 {
-        group.started(place).await;
+    for index in 0..3 {
+        group.started(index).await;
         assert_eq!(
-            group.store(place).identity().cluster_id,
+            group.store(index).identity().cluster_id,
             identity.cluster_id
         );
-        assert_eq!(group.node(place), place as u64 + 1);
+        assert_eq!(group.node(index), index as u64 + 1);
     }
     group.leader().await;
 }
@@ -1089,9 +1092,9 @@ fn founders_identity(group: &Group) -> raft::Identity {
 async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
     let mut group = Group::of(3).await;
     group.launch(1).await;
-    let door = {
+    let handler = {
         let inbox = group.hosts[1].running.as_ref().unwrap().inbox.clone();
-        wait_until("the door opens", || inbox.door().ok_or("closed")).await
+        wait_until("the join handler is available", || inbox.door().ok_or("closed")).await
     };
     let secret = ClusterSecret::new(SECRET);
     let proof = |method| {
@@ -1104,16 +1107,16 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
         };
         secret.proof(&call)
     };
-    let told = door.probed("a", "b", &proof("Probe")).unwrap();
+    let probe = handler.probed("a", "b", &proof("Probe")).unwrap();
     let offer = raft::group::Offer {
         from: "a".to_owned(),
-        nonce: told.nonce,
+        nonce: probe.nonce,
         identity: raft::Identity {
             node_id: 2,
             founders: Vec::new(),
             ..founders_identity(&group)
         },
-        list_hash: Some(told.list_hash),
+        list_hash: Some(probe.list_hash),
     };
     let mut refused = vec![offer.clone(), offer.clone(), offer.clone(), offer.clone()];
     refused[0].nonce += 1;
@@ -1122,26 +1125,26 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
     refused[3].from = "c".to_owned();
     for offer in refused {
         assert!(
-            door.offered(offer.clone(), "b", &proof("Adopt"))
+            handler.offered(offer.clone(), "b", &proof("Adopt"))
                 .await
                 .is_err(),
             "{offer:?}"
         );
     }
     assert!(
-        door.offered(offer.clone(), "c", &proof("Adopt"))
+        handler.offered(offer.clone(), "c", &proof("Adopt"))
             .await
             .is_err()
     );
-    door.offered(offer.clone(), "b", &proof("Adopt"))
+    handler.offered(offer.clone(), "b", &proof("Adopt"))
         .await
         .unwrap();
-    door.offered(offer.clone(), "b", &proof("Adopt"))
+    handler.offered(offer.clone(), "b", &proof("Adopt"))
         .await
         .unwrap();
     let mut other = offer;
     other.identity.cluster_id = "beef".to_owned();
-    assert!(door.offered(other, "b", &proof("Adopt")).await.is_err());
+    assert!(handler.offered(other, "b", &proof("Adopt")).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -1149,8 +1152,8 @@ async fn a_member_that_calls_for_an_election_leads() {
     let group = Group::formed(3).await;
     let before = group.leader().await;
     let wanted = group.others(before)[0];
-    // It must know the leader, and have all it has, before it may take its place.
-    wait_until("it follows", || {
+    // The member must know the leader and have all its entries before it can take over.
+    wait_until("the member knows the leader", || {
         let role = group.store(wanted).role().borrow().clone();
         if role.leader.is_some() {
             Ok(())
@@ -1163,14 +1166,14 @@ async fn a_member_that_calls_for_an_election_leads() {
     // A leader refuses votes for one election timeout after its own election.
     sleep(group.times.election_max + group.times.heartbeat).await;
     assert!(group.store(wanted).elect().await);
-    wait_until("it leads", || {
+    wait_until("the member is leader", || {
         let role = group.store(wanted).role().borrow().clone();
         if role.is_ready { Ok(()) } else { Err(role) }
     })
     .await;
     assert!(
         !group.store(wanted).elect().await,
-        "not again so soon, and not as the leader"
+        "must not start another election so soon, or as leader"
     );
     group
         .store(wanted)
@@ -1186,7 +1189,7 @@ async fn a_leader_that_is_taken_out_of_the_group_steps_back() {
     let (gone, store) = (NodeId(group.node(leader)), group.store(leader));
     let limit = Duration::from_secs(10);
     store.remove_voter(gone, limit).await.unwrap();
-    wait_until("it leads no more", || {
+    wait_until("the removed member steps down", || {
         let role = store.role().borrow().clone();
         if role.is_leader { Err(role) } else { Ok(()) }
     })

@@ -1,9 +1,8 @@
-//! The Raft store against the library's own suite, SIGKILL, power cuts, damage, roll-back and a
-//! full disk.
+//! Tests the Raft store with openraft's storage suite, SIGKILL, power cuts, corruption, rollback
+//! and a full disk.
 //!
-//! Needs root for the power cuts and the full disk (a loop device and a small file system); without
-//! it those tests fail and say so. The child processes are this test binary again, running
-//! `torture_worker`.
+//! The power-cut and full-disk tests need root for a loop device, and fail without it. The child
+//! processes are this test binary, running `torture_worker`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -48,7 +47,7 @@ fn open(folder: &Path) -> Result<LogStore, StoreError> {
     LogStore::open(folder, "c", failure())
 }
 
-/// Opens a store whose process ended a moment ago: the kernel may still be giving back the lock.
+/// Opens a store whose process has just exited, retrying until the kernel has released the lock.
 fn reopen(folder: &Path) -> LogStore {
     let mut last = None;
     for _ in 0..200 {
@@ -98,7 +97,7 @@ async fn entries(store: &mut LogStore) -> Vec<Entry> {
     store.try_get_log_entries(0..u64::MAX).await.unwrap()
 }
 
-/// A store with entries 0 to `last`, a vote in term 3, closed again.
+/// Creates and closes a store with entries 0 to `last` and a vote in term 3.
 fn filled(folder: &Path, last: u64) {
     runtime().block_on(async {
         let mut store = open(folder).unwrap();
@@ -185,11 +184,11 @@ fn refusal(folder: &Path) -> String {
 fn assert_way_out(text: &str, folder: &Path) {
     assert!(
         text.contains(folder.to_str().unwrap()),
-        "names the place: {text}"
+        "the error must name the directory: {text}"
     );
     assert!(
         text.contains("clusterctl members replace c"),
-        "names the way out: {text}"
+        "the error must name the remedy: {text}"
     );
 }
 
@@ -229,7 +228,7 @@ fn a_mark_that_is_gone_or_spoilt_is_refused() {
     assert_way_out(&refusal(folder.path()), folder.path());
 }
 
-/// Every place of the log file in turn: the store either refuses, or it still has everything.
+/// Flips bytes across the log file. Each time, the store must either refuse to open or be intact.
 #[test]
 fn a_flipped_byte_is_never_taken_for_the_truth() {
     let folder = tempfile::tempdir().unwrap();
@@ -252,7 +251,7 @@ fn a_flipped_byte_is_never_taken_for_the_truth() {
     }
     assert!(
         refused > 10,
-        "only {refused} of 48 flips were noticed: is anything damaged at all?"
+        "only {refused} of 48 flips were detected: the test may not corrupt anything"
     );
 }
 
@@ -275,16 +274,17 @@ fn a_cut_file_is_never_taken_for_the_truth() {
         refused += u32::from(!is_whole_or_refused(&cut, 30, &format!("cut {step}")));
         fs::remove_dir_all(&cut).unwrap();
     }
-    assert!(refused >= 10, "only {refused} of 16 cuts were noticed");
+    assert!(refused >= 10, "only {refused} of 16 truncations were detected");
 }
 
-/// Where the last byte that is not zero stands.
+/// Returns the offset just past the last non-zero byte.
 fn written_until(path: &Path) -> u64 {
     let bytes = fs::read(path).unwrap();
     bytes.iter().rposition(|byte| *byte != 0).unwrap() as u64 + 1
 }
 
-/// `true` when everything up to `last` is there; `false` when the store was refused with a way out.
+/// Returns `true` if all entries up to `last` are intact, `false` if opening fails with an error
+/// that names the directory.
 fn is_whole_or_refused(folder: &Path, last: u64, what: &str) -> bool {
     match open(folder) {
         Err(error) => {
@@ -309,7 +309,8 @@ fn is_whole_or_refused(folder: &Path, last: u64, what: &str) -> bool {
     }
 }
 
-/// Killed while it wrote one, sled would call the whole store corrupt at the next start.
+/// If sled is killed while writing its own snapshot, the leftover file makes it report the whole
+/// store as corrupt at the next start.
 #[test]
 fn an_unfinished_snapshot_of_the_engine_is_swept() {
     let folder = tempfile::tempdir().unwrap();
@@ -332,8 +333,7 @@ fn a_spoilt_snapshot_is_refused() {
     assert_way_out(&refused.to_string(), folder.path());
 }
 
-// ---------------------------------------------------------------------------------------------
-// A process that appends until it is killed.
+// Torture tests: a child process appends until it is killed.
 
 /// Not a test: the child process of the torture tests.
 #[test]
@@ -343,7 +343,7 @@ fn torture_worker() {
     runtime().block_on(async {
         let mut store = reopen(&folder);
         let mut out = std::io::stdout().lock();
-        let mut say = |line: String| {
+        let mut print_line = |line: String| {
             writeln!(out, "T {line}").unwrap();
             out.flush().unwrap();
         };
@@ -361,9 +361,9 @@ fn torture_worker() {
             let dice: u32 = rand::random();
             if term == 0 || dice.is_multiple_of(11) {
                 term += 1;
-                say(format!("voting {term}"));
+                print_line(format!("voting {term}"));
                 store.save_vote(&Vote::new(term, 1)).await.unwrap();
-                say(format!("voted {term}"));
+                print_line(format!("voted {term}"));
             } else if dice.is_multiple_of(17) && next > purged + 8 {
                 let from = next - u64::from(dice / 17 % 4) - 1;
                 let at = entries(&mut store)
@@ -372,7 +372,7 @@ fn torture_worker() {
                     .find(|e| e.log_id.index == from)
                     .unwrap()
                     .log_id;
-                say(format!("cutting {from}"));
+                print_line(format!("cutting {from}"));
                 store.truncate(at).await.unwrap();
                 next = from;
             } else if dice.is_multiple_of(23) && next > purged + 40 {
@@ -383,7 +383,7 @@ fn torture_worker() {
                     .find(|e| e.log_id.index == upto)
                     .unwrap()
                     .log_id;
-                say(format!("purging {upto}"));
+                print_line(format!("purging {upto}"));
                 store.purge(at).await.unwrap();
                 purged = upto + 1;
             } else {
@@ -394,7 +394,7 @@ fn torture_worker() {
                     .collect();
                 store.blocking_append(batch).await.unwrap();
                 for index in next..next + count {
-                    say(format!("has {index} {term}"));
+                    print_line(format!("has {index} {term}"));
                 }
                 next += count;
             }
@@ -402,7 +402,7 @@ fn torture_worker() {
     });
 }
 
-/// What the worker was told is durable.
+/// The writes that the store has acknowledged to the worker as durable.
 #[derive(Debug, Default)]
 struct Told {
     heard: u64,
@@ -429,7 +429,7 @@ impl Told {
         }
     }
 
-    /// Opens `folder` and compares.
+    /// Opens the store in `folder` and asserts that it has every acknowledged write.
     fn check(&mut self, folder: &Path, round: &str) {
         let mut store = reopen(folder);
         runtime().block_on(async {
@@ -468,7 +468,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(folder: &Path, told: Told) -> Worker {
+    fn start(folder: &Path, acknowledged: Told) -> Worker {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
@@ -483,27 +483,27 @@ impl Worker {
             .spawn()
             .unwrap();
         let out = child.stdout.take().unwrap();
-        let told = Arc::new(Mutex::new(told));
-        let heard = Arc::clone(&told);
+        let acknowledged = Arc::new(Mutex::new(acknowledged));
+        let shared = Arc::clone(&acknowledged);
         let reader = thread::spawn(move || {
-            // A killed writer may leave half a line, which said nothing yet.
+            // Ignore the partial line that a killed worker may leave.
             let mut lines = BufReader::new(out);
             let mut line = String::new();
             while lines.read_line(&mut line).unwrap() > 0 {
                 if line.ends_with('\n') {
-                    heard.lock().unwrap().hear(&line);
+                    shared.lock().unwrap().hear(&line);
                 }
                 line.clear();
             }
         });
         Worker {
             child,
-            told,
+            told: acknowledged,
             reader: Some(reader),
         }
     }
 
-    /// Until the worker has told something new.
+    /// Waits until the worker prints another line.
     fn wait_for_a_word(&self) {
         let before = self.told.lock().unwrap().heard;
         for _ in 0..10_000 {
@@ -512,7 +512,7 @@ impl Worker {
             }
             thread::sleep(Duration::from_millis(1));
         }
-        panic!("the worker says nothing");
+        panic!("the worker prints nothing");
     }
 
     fn kill(mut self) -> Told {
@@ -533,26 +533,26 @@ impl Drop for Worker {
 #[test]
 fn killed_at_any_moment_it_has_everything_it_answered() {
     let mut folder = tempfile::tempdir().unwrap();
-    let mut told = Told::default();
+    let mut acknowledged = Told::default();
     let mut votes = 0;
     for round in 0..SIGKILL_ROUNDS {
         if round % 25 == 0 {
-            // A fresh store now and then: opening a grown one is most of a round.
-            votes += told.voted;
-            told = Told::default();
+            // Start a fresh store regularly, because opening a large one dominates the round.
+            votes += acknowledged.voted;
+            acknowledged = Told::default();
             folder = tempfile::tempdir().unwrap();
         }
-        let worker = Worker::start(folder.path(), told);
-        // Every fifth is killed while it opens the store, the others while they write.
+        let worker = Worker::start(folder.path(), acknowledged);
+        // Every fifth worker is killed while it opens the store, the others while they write.
         if round % 5 > 0 {
             worker.wait_for_a_word();
         }
-        // How long the victim runs is the random variable of this test, not a synchronisation.
+        // This sleep randomizes the time of the kill. It is not a synchronization.
         thread::sleep(Duration::from_millis(u64::from(rand::random::<u8>() / 4)));
-        told = worker.kill();
-        told.check(folder.path(), &format!("round {round}"));
+        acknowledged = worker.kill();
+        acknowledged.check(folder.path(), &format!("round {round}"));
     }
-    // Few on a busy disk, where one answer takes as long as a victim lives.
+    // The threshold is low because, on a busy disk, one write can take a worker's whole lifetime.
     assert!(
         votes > u64::from(SIGKILL_ROUNDS) / 10,
         "the workers did almost nothing: {votes}"
@@ -567,7 +567,7 @@ fn killed_at_any_moment_it_has_everything_it_answered() {
     );
 }
 
-/// Killed while it is made, and while it is made again over what that left.
+/// Kills the worker while it creates the store, and again while it recreates it over the leftovers.
 #[test]
 fn killed_while_it_is_made_it_can_be_opened() {
     let mut unfinished = 0;
@@ -575,10 +575,10 @@ fn killed_while_it_is_made_it_can_be_opened() {
         let folder = tempfile::tempdir().unwrap();
         for _ in 0..2 {
             let worker = Worker::start(folder.path(), Told::default());
-            // When it is killed is the random variable; every other time it is the moment at which
-            // sled's first file appears, of which sled refuses a half.
-            let first = ["log.new/conf", "log/conf"].map(|it| folder.path().join(it));
-            while !first.iter().any(|it| it.exists()) {
+            // Even rounds kill at a random time. Odd rounds kill as soon as sled's first file
+            // appears, because sled rejects that file if it is incomplete.
+            let first = ["log.new/conf", "log/conf"].map(|file| folder.path().join(file));
+            while !first.iter().any(|file| file.exists()) {
                 std::hint::spin_loop();
             }
             if round % 2 == 0 {
@@ -595,11 +595,11 @@ fn killed_while_it_is_made_it_can_be_opened() {
     }
     assert!(
         unfinished > 2,
-        "only {unfinished} of {MAKING_ROUNDS} were killed before the store was there"
+        "only {unfinished} of {MAKING_ROUNDS} were killed before the store was created"
     );
 }
 
-/// What a kill in the middle of making it can leave.
+/// Uses the files that a kill during store creation can leave.
 #[test]
 fn what_an_unfinished_making_left_is_swept() {
     let folder = tempfile::tempdir().unwrap();
@@ -613,9 +613,9 @@ fn what_an_unfinished_making_left_is_swept() {
     assert!(is_whole_or_refused(&path, 3, "made again"));
 }
 
-/// Everything a stopped child wrote has been read: its pipe is empty.
+/// Waits until all output of a stopped worker has been read from its pipe.
 fn wait_until_read(worker: &Worker) {
-    // What the reader took is in `told` once nothing more arrives.
+    // The reader thread has caught up once the line count stops changing.
     let mut before = u64::MAX;
     for _ in 0..400 {
         thread::sleep(Duration::from_millis(1));
@@ -647,17 +647,17 @@ fn a_power_cut_at_any_moment_loses_nothing_that_was_answered() {
             let pid = Pid::from_raw(i32::try_from(worker.child.id()).unwrap());
             kill(pid, Signal::SIGSTOP).unwrap();
             wait_until_read(&worker);
-            let mut told = {
-                let told = worker.told.lock().unwrap();
+            let mut acknowledged = {
+                let acknowledged = worker.told.lock().unwrap();
                 Told {
-                    terms: told.terms.clone(),
-                    ..*told
+                    terms: acknowledged.terms.clone(),
+                    ..*acknowledged
                 }
             };
             cut_power(&disk, &copied);
             kill(pid, Signal::SIGCONT).unwrap();
             let after = Mounted::image(&copied, &folder.path().join("after"));
-            told.check(&after.0.join("raft"), &format!("cut {cuts}"));
+            acknowledged.check(&after.0.join("raft"), &format!("cut {cuts}"));
             cuts += 1;
         }
         worker.kill();
@@ -673,9 +673,9 @@ fn a_full_disk_stops_the_member_and_loses_nothing_that_was_answered() {
     let mounted = Mounted::image(&disk, &folder.path().join("live"));
     let store_folder = mounted.0.join("raft");
     let failures = Arc::new(Mutex::new(Vec::new()));
-    let told = Arc::clone(&failures);
-    let failure = Failure::new(Arc::new(move |why| {
-        told.lock().unwrap().push(why.to_owned())
+    let recorded = Arc::clone(&failures);
+    let failure = Failure::new(Arc::new(move |reason| {
+        recorded.lock().unwrap().push(reason.to_owned())
     }));
     let mut store = LogStore::open(&store_folder, "c", failure).unwrap();
     let ballast = mounted.0.join("ballast");
@@ -693,19 +693,19 @@ fn a_full_disk_stops_the_member_and_loses_nothing_that_was_answered() {
         }
         assert!(
             store.save_vote(&Vote::new(2, 1)).await.is_err(),
-            "failed for ever"
+            "the failure must be permanent"
         );
         store.close().await;
         next
     });
-    let why = failures.lock().unwrap().clone();
-    assert_eq!(why.len(), 1, "told exactly once: {why:?}");
-    assert!(why[0].contains("the disk is full"), "{why:?}");
-    assert!(acknowledged > 0, "there was room for a little");
+    let reasons = failures.lock().unwrap().clone();
+    assert_eq!(reasons.len(), 1, "the failure must be reported exactly once: {reasons:?}");
+    assert!(reasons[0].contains("the disk is full"), "{reasons:?}");
+    assert!(acknowledged > 0, "some appends must succeed before the disk is full");
     drop(store);
     let refused = open(&store_folder)
         .err()
-        .expect("no room to start")
+        .expect("opening fails on a full disk")
         .to_string();
     assert!(refused.contains("the disk is full"), "{refused}");
     fs::remove_file(&ballast).unwrap();
@@ -715,13 +715,13 @@ fn a_full_disk_stops_the_member_and_loses_nothing_that_was_answered() {
         let kept = entries(&mut store).await.len() as u64;
         assert!(
             kept >= acknowledged,
-            "{acknowledged} were answered, {kept} are there"
+            "{acknowledged} entries were acknowledged, {kept} are stored"
         );
         store.close().await;
     });
 }
 
-/// Writes until there is no room, then gives back a little.
+/// Fills the disk, then frees 6 MiB.
 fn fill(path: &Path) {
     let mut file = fs::File::create(path).unwrap();
     while file.write_all(&[1u8; 65_536]).is_ok() {}

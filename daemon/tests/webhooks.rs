@@ -1,4 +1,5 @@
-//! Events sent to a real HTTP endpoint, over a hand-made board: by the leader alone, none lost, each told apart.
+//! Tests webhooks against a real HTTP endpoint: only the leader sends, no event is lost, and each
+//! event has its own id.
 
 mod edges;
 
@@ -18,7 +19,7 @@ use edges::*;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-/// What has arrived, and how the next ones are answered: the last answer stays.
+/// Records the requests received and holds the next response codes. The last code repeats.
 #[derive(Clone, Default)]
 struct Endpoint {
     arrived: Arc<Mutex<Vec<(String, Value)>>>,
@@ -36,7 +37,7 @@ impl Endpoint {
         (endpoint, format!("http://{address}/told"))
     }
 
-    /// Once so many have arrived.
+    /// Waits for at least `count` requests and returns all of them.
     async fn arrived(&self, count: usize) -> Vec<(String, Value)> {
         for _ in 0..1000 {
             let arrived = lock(&self.arrived).clone();
@@ -45,13 +46,13 @@ impl Endpoint {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("only {:?}", lock(&self.arrived));
+        panic!("received only {:?}", lock(&self.arrived));
     }
 }
 
 async fn take(State(endpoint): State<Endpoint>, headers: HeaderMap, body: Bytes) -> StatusCode {
     let token = headers.get("authorization");
-    let token = token.and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let token = token.and_then(|value| value.to_str().ok()).unwrap_or_default();
     let body = serde_json::from_slice(&body).expect("JSON");
     lock(&endpoint.arrived).push((token.to_owned(), body));
     let mut answers = lock(&endpoint.answers);
@@ -72,7 +73,7 @@ fn hook(url: String, least: Severity) -> WebhookConfig {
     }
 }
 
-/// The world's leader is this member, or is not.
+/// Sets whether this member is the Raft leader.
 fn lead(world: &World, leads: bool) {
     let mut board = (*world.now()).clone();
     board.raft.is_ready_leader = leads;
@@ -91,7 +92,7 @@ fn happen(world: &World, command: Command) -> u64 {
         at_unix_ms: u64::try_from(now.as_millis()).expect("it fits"),
         command,
     };
-    apply(&mut state, board.applied_index, &stamp).expect("a valid story");
+    apply(&mut state, board.applied_index, &stamp).expect("a valid command");
     board.state = Arc::new(state);
     let index = board.applied_index;
     world.show(board);
@@ -132,7 +133,7 @@ async fn the_leader_tells_every_event_once_and_again_until_it_is_taken() {
     assert_eq!(body["who"], "ann@db1");
     assert_eq!(
         arrived[0].1["id"], arrived[1].1["id"],
-        "told apart by its id"
+        "a retry must have the same id"
     );
     assert_ne!(arrived[1].1["id"], arrived[2].1["id"]);
 }
@@ -148,12 +149,12 @@ async fn whoever_does_not_lead_is_silent_and_a_new_leader_tells_what_just_happen
     assert_eq!(indexes(&endpoint.arrived(1).await), [before]);
     lead(&world, false);
     let meanwhile = happen(&world, resume());
-    // One thread runs all: whoever follows the board has its turn.
+    // The runtime has one thread, so yield to let the webhook task see the change.
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
     lead(&world, true);
-    // The minute before is told again, under the same ids.
+    // The events of the last minute are sent again, with the same ids.
     let arrived = endpoint.arrived(3).await;
     assert_eq!(indexes(&arrived), [before, before, meanwhile]);
 }
@@ -161,12 +162,12 @@ async fn whoever_does_not_lead_is_silent_and_a_new_leader_tells_what_just_happen
 #[tokio::test]
 async fn what_is_refused_is_not_sent_again_and_what_is_not_grave_is_not_sent() {
     let (endpoint, url) = Endpoint::open(&[StatusCode::BAD_REQUEST]).await;
-    let (grave, grave_url) = Endpoint::open(&[]).await;
+    let (severe, severe_url) = Endpoint::open(&[]).await;
     let world = World::new(board("a", primary()));
     lead(&world, true);
     let hooks = [
         hook(url, Severity::Info),
-        hook(grave_url, Severity::Warning),
+        hook(severe_url, Severity::Warning),
     ];
     webhooks::start(&hooks, &world.board.subscribe()).expect("a client");
     let first = happen(&world, pause());
@@ -175,6 +176,6 @@ async fn what_is_refused_is_not_sent_again_and_what_is_not_grave_is_not_sent() {
     let epoch = world.now().state.epoch();
     let reason = "primary-silent".to_owned();
     let lost = happen(&world, Command::Revoke { epoch, reason });
-    assert_eq!(indexes(&grave.arrived(1).await), [lost]);
-    assert_eq!(grave.arrived(1).await[0].1["severity"], "critical");
+    assert_eq!(indexes(&severe.arrived(1).await), [lost]);
+    assert_eq!(severe.arrived(1).await[0].1["severity"], "critical");
 }

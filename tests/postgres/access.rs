@@ -1,4 +1,5 @@
-//! Lines of access from the settings: what the server cannot read is told and never in force.
+//! Tests `pg_hba.conf` and `pg_ident.conf` lines from the settings: invalid lines are reported and
+//! never applied.
 
 use clusterd::postgres::AccessLines;
 
@@ -22,12 +23,12 @@ fn lines_that_the_server_cannot_read_never_take_the_place_of_good_ones() {
         let bad = lines("local all all no_such_method", "people /( bob");
         let nothing = Vec::<String>::new();
         assert_eq!(a.postgres.access_problems(&good).await?, nothing);
-        let said = a.postgres.access_problems(&bad).await?;
-        assert_eq!(said.len(), 2, "{said:?}");
-        assert!(said[0].starts_with("hba.10: ") && said[0].contains("no_such_method"));
-        assert!(said[1].starts_with("ident.10: "), "{said:?}");
+        let problems = a.postgres.access_problems(&bad).await?;
+        assert_eq!(problems.len(), 2, "{problems:?}");
+        assert!(problems[0].starts_with("hba.10: ") && problems[0].contains("no_such_method"));
+        assert!(problems[1].starts_with("ident.10: "), "{problems:?}");
         let mallory = "SELECT count(*) FROM pg_hba_file_rules WHERE 'mallory' = ANY(user_name)";
-        assert_eq!(a.number(mallory).await?, 0, "asking changes nothing");
+        assert_eq!(a.number(mallory).await?, 0, "validation must not apply the lines");
 
         let set = |access: &AccessLines| {
             let access = access.clone();
@@ -37,17 +38,18 @@ fn lines_that_the_server_cannot_read_never_take_the_place_of_good_ones() {
         assert_eq!(a.number(mallory).await?, 1);
         assert_eq!(a.postgres.refusal(&a.postgres.inputs()), None);
         set(&bad).await?;
-        assert_eq!(a.number(mallory).await?, 1, "the last good ones stay");
+        assert_eq!(a.number(mallory).await?, 1, "the last valid lines must stay");
         let refusal = a
             .postgres
             .refusal(&a.postgres.inputs())
-            .expect("it is told");
+            .expect("the rejection is reported");
         assert_eq!(refusal.parameters[0].name, "hba.10");
         assert_eq!(
             refusal.parameters[0].kept.as_deref(),
             Some("local all mallory reject")
         );
-        // A start meets no lines of the settings, and the daemon comes in whatever they are.
+        // A start does not use the lines from the settings, so the daemon can connect whatever they
+        // contain.
         a.stop().await?;
         a.start().await?;
         a.postgres.open_gate().await?;

@@ -1,4 +1,5 @@
-//! Clones: into nothing, over something, interrupted, with a WAL directory and tablespaces.
+//! Tests cloning: into an empty directory, over existing data, interrupted, and with a separate WAL
+//! directory and tablespaces.
 
 use anyhow::Result;
 use cluster_core::model::TimelineId;
@@ -20,14 +21,14 @@ fn a_clone_replaces_a_directory_and_keeps_the_old_one_until_it_is_discarded() {
         b.postgres
             .clone_from(&a.upstream(&b, 1), None, progress)
             .await?;
-        assert!(seen.borrow().done_bytes > 0, "progress is told in bytes");
+        assert!(seen.borrow().done_bytes > 0, "progress must be reported in bytes");
         assert_ne!(b.postgres.control_data().await?.system_identifier, before);
         assert!(b.path().join("data.old-1/PG_VERSION").is_file());
         assert!(b.postgres.has_standby_signal());
         b.start().await?;
         b.wait_end_of_wal().await?;
         assert_eq!(b.number("SELECT count(*) FROM t").await?, 1);
-        // Another copy than the one that was proven.
+        // A stale swap count refers to another copy than the verified one, so nothing is discarded.
         b.postgres.discard_old(b.postgres.swaps() - 1).await?;
         assert!(b.path().join("data.old-1").exists());
         b.postgres.discard_old(b.postgres.swaps()).await?;
@@ -52,13 +53,13 @@ fn a_clone_that_is_cut_off_leaves_what_was_there() {
         });
         tokio::time::timeout(LIMIT, seen.wait_for(|now| now.done_bytes > 0)).await??;
         a.crash().await?;
-        let ended = tokio::time::timeout(LIMIT, clone).await??;
+        let result = tokio::time::timeout(LIMIT, clone).await??;
         assert!(
             matches!(
-                ended,
+                result,
                 Err(Error::ToolFailed { .. } | Error::SourceUnreachable { .. })
             ),
-            "{ended:?}"
+            "{result:?}"
         );
         assert_eq!(b.postgres.control_data().await?.system_identifier, before);
         b.start().await?;
@@ -71,49 +72,48 @@ fn a_clone_nobody_answers_for_says_so() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
         let (progress, _) = watch::channel(Progress::default());
-        let ended = b
+        let result = b
             .postgres
             .clone_from(&a.upstream(&b, 1), None, progress)
             .await;
         assert!(
-            matches!(ended, Err(Error::SourceUnreachable { .. })),
-            "{ended:?}"
+            matches!(result, Err(Error::SourceUnreachable { .. })),
+            "{result:?}"
         );
         Ok(())
     });
 }
 
-/// An address may lead to somebody else's database, which lets us in because its passwords are the
-/// same.
+/// An address may lead to another cluster that accepts the same passwords.
 #[test]
 fn a_clone_from_another_database_is_refused_before_anything_is_touched() {
     on_every_major(|bin| async move {
         let (a, b) = (Server::new(&bin, "a").await?, Server::new(&bin, "b").await?);
-        let stranger = Server::new(&bin, "a").await?;
+        let other_cluster = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
-        stranger.bootstrap().await?;
-        stranger.postgres.apply_config(&stranger.inputs()).await?;
+        other_cluster.bootstrap().await?;
+        other_cluster.postgres.apply_config(&other_cluster.inputs()).await?;
         b.follow_by_clone(&a, 1).await?;
         b.stop().await?;
         let wanted = b.postgres.control_data().await?.system_identifier;
-        let found = stranger.postgres.control_data().await?.system_identifier;
+        let found = other_cluster.postgres.control_data().await?.system_identifier;
         let before = fingerprint(b.path())?;
         let (progress, _) = watch::channel(Progress::default());
-        let upstream = stranger.upstream(&b, 1);
-        let ended = b
+        let upstream = other_cluster.upstream(&b, 1);
+        let result = b
             .postgres
             .clone_from(&upstream, Some(of(wanted, 2)), progress)
             .await;
-        let Err(Error::WrongDatabase { .. }) = &ended else {
-            panic!("{ended:?}");
+        let Err(Error::WrongDatabase { .. }) = &result else {
+            panic!("{result:?}");
         };
-        let said = ended.err().map(|error| error.to_string());
-        let said = said.unwrap_or_default();
+        let message = result.err().map(|error| error.to_string());
+        let message = message.unwrap_or_default();
         assert!(
-            said.contains(&wanted.to_string()) && said.contains(&found.to_string()),
-            "{said}"
+            message.contains(&wanted.to_string()) && message.contains(&found.to_string()),
+            "{message}"
         );
-        assert_eq!(fingerprint(b.path())?, before, "something was touched");
+        assert_eq!(fingerprint(b.path())?, before, "the refused clone changed files");
         b.follow_by_clone(&a, 2).await
     });
 }
@@ -125,8 +125,8 @@ fn of(database: u64, timeline: u32) -> CopyOf {
     }
 }
 
-/// Its source was granted another epoch in between: the copy holds WAL that the member knows nothing
-/// of, and would be taken for the old epoch's.
+/// The source was granted a newer epoch meanwhile. The copy then holds WAL unknown to the member,
+/// which would be attributed to the old epoch.
 #[test]
 fn a_copy_of_another_timeline_than_the_epochs_is_not_put_in_place() {
     on_every_major(|bin| async move {
@@ -138,12 +138,12 @@ fn a_copy_of_another_timeline_than_the_epochs_is_not_put_in_place() {
         let database = b.postgres.control_data().await?.system_identifier;
         let before = fingerprint(&b.data_dir())?;
         let upstream = a.upstream(&b, 1);
-        let ended = b
+        let result = b
             .postgres
             .clone_from(&upstream, Some(of(database, 7)), progress)
             .await;
-        let Err(Error::CopyOfAnotherTimeline { found, wanted }) = &ended else {
-            panic!("{ended:?}");
+        let Err(Error::CopyOfAnotherTimeline { found, wanted }) = &result else {
+            panic!("{result:?}");
         };
         assert_eq!((*found, *wanted), (TimelineId(2), TimelineId(7)));
         assert_eq!(fingerprint(&b.data_dir())?, before, "the data was touched");
@@ -151,21 +151,22 @@ fn a_copy_of_another_timeline_than_the_epochs_is_not_put_in_place() {
     });
 }
 
-/// Names, sizes and times of change of every file below a place, our own state and logs left out.
-fn fingerprint(place: &std::path::Path) -> Result<Vec<String>> {
+/// Lists the name, size and modification time of everything under `root`, except our state
+/// directory and logs.
+fn fingerprint(root: &std::path::Path) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    let mut folders = vec![place.to_owned()];
+    let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in folder.read_dir()? {
             let (path, meta) = {
                 let entry = entry?;
                 (entry.path(), entry.metadata()?)
             };
-            if meta.is_dir() && path != place.join("state") {
+            if meta.is_dir() && path != root.join("state") {
                 folders.push(path.clone());
             }
-            let is_ours = path.parent() == Some(place) && !meta.is_dir();
-            if !is_ours && path != place.join("state") {
+            let is_ours = path.parent() == Some(root) && !meta.is_dir();
+            if !is_ours && path != root.join("state") {
                 found.push(format!(
                     "{} {} {:?}",
                     path.display(),
@@ -179,7 +180,7 @@ fn fingerprint(place: &std::path::Path) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Only root can mount; whoever runs the tests as another user has it checked by CI.
+/// Skipped without root, which mounting needs. CI runs it.
 #[test]
 fn a_clone_that_does_not_fit_says_how_much_is_missing_and_leaves_what_was_there() {
     if !nix::unistd::geteuid().is_root() {
@@ -197,12 +198,12 @@ fn a_clone_that_does_not_fit_says_how_much_is_missing_and_leaves_what_was_there(
         b.postgres.initdb().await?;
         let before = b.postgres.control_data().await?.system_identifier;
         let (progress, _) = watch::channel(Progress::default());
-        let ended = b
+        let result = b
             .postgres
             .clone_from(&a.upstream(&b, 1), None, progress)
             .await;
-        let Err(Error::NoRoom { .. }) = &ended else {
-            panic!("{ended:?}");
+        let Err(Error::NoRoom { .. }) = &result else {
+            panic!("{result:?}");
         };
         assert_eq!(b.postgres.control_data().await?.system_identifier, before);
         b.start().await?;
@@ -213,7 +214,7 @@ fn a_clone_that_does_not_fit_says_how_much_is_missing_and_leaves_what_was_there(
     });
 }
 
-/// Only root can mount; whoever runs the tests as another user has it checked by CI.
+/// Skipped without root, which mounting needs. CI runs it.
 #[test]
 fn a_clone_in_place_fits_where_two_copies_do_not_and_is_refused_where_not_even_one_does() {
     if !nix::unistd::geteuid().is_root() {
@@ -233,18 +234,18 @@ fn a_clone_in_place_fits_where_two_copies_do_not_and_is_refused_where_not_even_o
         b.postgres
             .clone_from(&upstream, None, progress.clone())
             .await?;
-        let ended = b
+        let result = b
             .postgres
             .clone_from(&upstream, None, progress.clone())
             .await;
-        let Err(Error::NoRoom { needs_bytes, .. }) = &ended else {
-            panic!("{ended:?}");
+        let Err(Error::NoRoom { needs_bytes, .. }) = &result else {
+            panic!("{result:?}");
         };
         let too_much = b.postgres.require_room_in_place(10 * needs_bytes);
         assert!(matches!(too_much, Err(Error::NoRoom { .. })));
         b.postgres.require_room_in_place(*needs_bytes)?;
-        // A source that does not answer costs nothing.
-        let nobody = Upstream {
+        // An unreachable source must not destroy the existing data.
+        let unreachable = Upstream {
             port: 1,
             ..upstream.clone()
         };
@@ -252,13 +253,13 @@ fn a_clone_in_place_fits_where_two_copies_do_not_and_is_refused_where_not_even_o
             database: a.postgres.control_data().await?.system_identifier,
             timeline: a.primary().await?.timeline,
         };
-        let ended = b
+        let result = b
             .postgres
-            .clone_in_place(&nobody, Some(of), progress.clone())
+            .clone_in_place(&unreachable, Some(of), progress.clone())
             .await;
         assert!(
-            matches!(ended, Err(Error::SourceUnreachable { .. })),
-            "{ended:?}"
+            matches!(result, Err(Error::SourceUnreachable { .. })),
+            "{result:?}"
         );
         assert!(b.data_dir().join("PG_VERSION").is_file());
         b.postgres
@@ -321,11 +322,12 @@ fn a_separate_wal_directory_and_tablespaces_are_cloned_where_they_belong() {
                 std::fs::read_link(b.data_dir().join("pg_wal"))?,
                 b.path().join("wal")
             );
-            let place =
+            let location =
                 b.text("SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 's'");
-            assert_eq!(place.await?, b.path().join("space").display().to_string());
+            assert_eq!(location.await?, b.path().join("space").display().to_string());
         }
-        // One that already leads to its tablespace, and one that did not, where the directory holds what a new volume does.
+        // A mapped directory that is not yet a tablespace, and holds only `lost+found` like a new
+        // volume.
         let c = Server::with(&bin, "c", |options| {
             let ours = options.data_dir.with_file_name("space");
             options.tablespace_map = vec![(theirs.clone(), ours)];
@@ -335,7 +337,7 @@ fn a_separate_wal_directory_and_tablespaces_are_cloned_where_they_belong() {
         c.make_directory(&c.path().join("space/lost+found"))?;
         c.follow_by_clone(&a, 3).await?;
         assert_eq!(c.number("SELECT count(*) FROM t").await?, 10);
-        // Where somebody else's lies nothing is touched.
+        // A directory that holds another cluster's tablespace is left untouched.
         let d = Server::with(&bin, "d", |options| {
             let ours = options.data_dir.with_file_name("space");
             options.tablespace_map = vec![(theirs.clone(), ours)];
@@ -356,7 +358,7 @@ fn a_separate_wal_directory_and_tablespaces_are_cloned_where_they_belong() {
     });
 }
 
-/// Only root can mount; whoever runs the tests as another user has it checked by CI.
+/// Skipped without root, which mounting needs. CI runs it.
 #[test]
 fn a_data_directory_that_is_a_mount_point_is_filled_from_inside() {
     if !nix::unistd::geteuid().is_root() {

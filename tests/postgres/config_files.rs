@@ -1,4 +1,4 @@
-//! What we write is what PostgreSQL reads.
+//! Tests that PostgreSQL uses the configuration that the daemon writes.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ fn a_foreign_value_is_found_and_removed() {
         assert!(a.postgres.take_foreign_settings().await?.is_empty());
         let statement = "ALTER SYSTEM SET synchronous_standby_names = 'nobody'";
         if a.run(statement).await.is_err() {
-            // From 17 on ALTER SYSTEM is switched off; a file can still be edited.
+            // From version 17 on, ALTER SYSTEM is disabled, but the file can still be edited.
             assert!(a.postgres.major().has_allow_alter_system());
             let auto = a.data_dir().join("postgresql.auto.conf");
             std::fs::write(&auto, "synchronous_standby_names = 'nobody'\n")?;
@@ -100,7 +100,7 @@ fn bad_parameters_are_all_found_before_anything_is_applied() {
         let problems = a.postgres.validate_parameters(&inputs(&bad)).await?;
         for name in ["work_mem", "no_such_parameter", "max_connections"] {
             assert!(
-                problems.iter().any(|it| it.contains(name)),
+                problems.iter().any(|problem| problem.contains(name)),
                 "{name}: {problems:?}"
             );
         }
@@ -134,7 +134,7 @@ fn probes_write_where_they_should() {
         a.postgres.probe_commit(LIMIT).await?;
         assert!(
             a.flushed().await? > before,
-            "the commit probe is flushed WAL"
+            "the commit probe must flush WAL"
         );
         a.stop().await?;
         assert!(a.postgres.probe_commit(LIMIT).await.is_err());

@@ -1,4 +1,5 @@
-//! A rule given to a real server: read back, waited for, taken over by walsenders.
+//! Tests applying a synchronous quorum to a real server: it is read back, commits wait for it, and
+//! walsenders pick it up.
 
 use std::time::Duration;
 
@@ -27,14 +28,14 @@ fn a_rule_is_given_in_order_and_the_server_says_which() {
                 other => anyhow::bail!("{other:?}"),
             }
         }
-        // What is written and not read yet is not given.
+        // A quorum that is written but not reloaded does not count as applied.
         let ahead = ConfigInputs {
             rule: RuleId(9),
             ..a.postgres.inputs()
         };
         a.postgres.write_config(&ahead)?;
         assert_eq!(a.postgres.rule_given().await?.rule, RuleId(3));
-        // Another process was given nothing.
+        // A new postmaster starts without a quorum.
         a.crash().await?;
         a.start().await?;
         assert_eq!(a.postgres.rule_given().await?.rule, RuleId(0));
@@ -50,18 +51,18 @@ fn a_commit_is_seen_waiting_behind_the_fence_and_passing_without_it() {
         a.postgres.set_rule(RuleId(1), "").await?;
         ensure!(
             !a.postgres.canary_waits(LIMIT).await?,
-            "nobody is waited for"
+            "the canary commit must not wait without a quorum"
         );
         a.postgres.set_fence().await?;
         let begin = Instant::now();
         while !a.postgres.canary_waits(Duration::from_millis(500)).await? {
             ensure!(begin.elapsed() < LIMIT, "commits pass the fence");
         }
-        // Ours do not wait, and nothing of the canary is left.
+        // The daemon's own commits do not wait, and no canary session remains.
         a.postgres.nudge().await?;
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         while a.number(waiting).await? > 0 {
-            ensure!(begin.elapsed() < LIMIT, "the canary waits on");
+            ensure!(begin.elapsed() < LIMIT, "the canary commit is still waiting");
         }
         Ok(())
     });
@@ -75,14 +76,14 @@ fn walsenders_take_a_new_rule_and_one_that_is_ended_comes_back_with_it() {
         b.follow_by_clone(&a, 1).await?;
         a.postgres.set_rule(RuleId(1), NAMES).await?;
         let loaded = a.postgres.rule_given().await?.loaded_unix_ms;
-        let before = sender(&a, |it| it.sync_priority > 0).await?;
+        let before = sender(&a, |walsender| walsender.sync_priority > 0).await?;
         assert!(before.started_unix_ms <= loaded);
         a.postgres
             .end_walsenders(&["b~00000001~1".to_owned()])
             .await?;
-        let is_back = |it: &Sender| it.started_unix_ms > loaded && it.sync_priority > 0;
+        let is_back = |walsender: &Sender| walsender.started_unix_ms > loaded && walsender.sync_priority > 0;
         sender(&a, is_back).await?;
-        // Whoever waits is let go by the standby's answer to it.
+        // The standby's acknowledgment releases the commit.
         a.run("CREATE TABLE confirmed (i int)").await?;
         Ok(())
     });
@@ -103,7 +104,7 @@ fn what_is_fetched_from_a_sealed_member_comes_under_no_members_name() {
         upstream.slot = None;
         b.postgres.attach(upstream).await?;
         b.wait_replayed(until).await?;
-        let seen = sender(&a, |it| it.flushed >= until).await?;
+        let seen = sender(&a, |walsender| walsender.flushed >= until).await?;
         assert_eq!(seen.application_name, "_forward~b~2");
         assert_eq!(seen.sync_priority, 0);
         b.postgres.detach(LIMIT).await?;
@@ -151,14 +152,14 @@ fn none() -> CommitOverrides {
     CommitOverrides::default()
 }
 
-/// The value of the whole server is nobody's own; what is only in the file counts, for the next reload
-/// brings it.
+/// A server-wide value is attributed to no role. A value that is only in the file counts too,
+/// because the next reload applies it.
 #[test]
 fn a_server_that_does_not_wait_is_named_and_so_is_a_session_by_its_last_statement() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
-        // As ALTER SYSTEM does, which newer majors are told to refuse.
+        // Edit the file as ALTER SYSTEM would, which is disabled on newer major versions.
         let file = a.data_dir().join("postgresql.auto.conf");
         std::fs::write(&file, "synchronous_commit = remote_write\n")?;
         let found = a.postgres.commit_overrides().await?;
@@ -193,17 +194,17 @@ fn a_server_that_does_not_wait_is_named_and_so_is_a_session_by_its_last_statemen
     });
 }
 
-/// The one walsender, once it is as wanted.
+/// Waits for a walsender that satisfies `wanted`.
 async fn sender(server: &Server, wanted: impl Fn(&Sender) -> bool) -> Result<Sender> {
     let begin = Instant::now();
     loop {
         let senders = server.primary().await?.senders;
-        if let Some(found) = senders.iter().find(|it| wanted(it)) {
+        if let Some(found) = senders.iter().find(|walsender| wanted(walsender)) {
             return Ok(found.clone());
         }
         ensure!(
             begin.elapsed() < LIMIT,
-            "the walsenders stay as they are: {senders:?}"
+            "no walsender matches: {senders:?}"
         );
         sleep(Duration::from_millis(10)).await;
     }

@@ -1,5 +1,5 @@
-//! A standby that has WAL and does not replay it: its end of WAL is read from its files, whatever holds
-//! it back, and is the very place where recovery ends once nothing does.
+//! Tests a standby whose replay is paused or delayed: its end of WAL is read from its files, and
+//! equals the position where recovery ends once replay resumes.
 
 use std::time::Duration;
 
@@ -13,8 +13,9 @@ use crate::place::{LIMIT, Server, hand_over, on_every_major};
 /// A seal that takes longer than this would hold up a failover.
 const SOON: Duration = Duration::from_secs(8);
 
-/// A primary that goes on, and a standby that has received 1000 rows and replayed none of them; where
-/// the record behind the rows ends. What is flushed in the background may end within a record.
+/// Returns a running primary, a standby that has received 1000 rows without replaying them, and the
+/// end of a marker record after the rows. The marker is needed because a background flush may end
+/// within a record.
 async fn held(bin: &std::path::Path, delay: Option<&str>) -> Result<(Server, Server, Lsn)> {
     let a = Server::new(bin, "a").await?;
     let b = Server::with(bin, "b", |options| {
@@ -53,14 +54,15 @@ async fn wait_received(b: &Server, written: Lsn) -> Result<()> {
     .await
 }
 
-/// Lifts the hold, and returns where recovery then really ends.
+/// Resumes replay and returns the position where recovery ends.
 async fn end_of_recovery(b: &Server) -> Result<(TimelineId, Lsn)> {
     b.postgres.replay_everything().await?;
     let standby = b.wait_end_of_wal().await?;
     Ok((standby.timeline, standby.proven_end()))
 }
 
-/// The upstream lives and could go on: only a receiver that is gone makes a seal.
+/// The upstream is alive and could send more WAL, so the standby is sealed only once its receiver
+/// has exited.
 async fn seals(bin: std::path::PathBuf, delay: Option<&'static str>) -> Result<()> {
     let (a, b, written) = held(&bin, delay).await?;
     ensure!(
@@ -68,7 +70,7 @@ async fn seals(bin: std::path::PathBuf, delay: Option<&'static str>) -> Result<(
             b.postgres.end_of_held_wal().await,
             Err(Error::NotSealed { .. })
         ),
-        "read while more may come"
+        "the end of WAL was read while the standby could still receive WAL"
     );
     let begin = Instant::now();
     b.postgres.detach(LIMIT).await?;
@@ -84,12 +86,12 @@ async fn seals(bin: std::path::PathBuf, delay: Option<&'static str>) -> Result<(
     );
     ensure!(b.number("SELECT count(*) FROM t").await? == 0);
     let read = b.postgres.end_of_held_wal().await?;
-    ensure!(read.1 >= written, "{read:?}, and {written} was confirmed");
+    ensure!(read.1 >= written, "{read:?} is before the acknowledged position {written}");
     assert_eq!(end_of_recovery(&b).await?, read);
     assert_eq!(b.promote(2, 3).await?.fork, read.1);
     assert_eq!(b.number("SELECT count(*) FROM t").await?, 1000);
     let later = "SELECT count(*) FROM pg_class WHERE relname = 'after_the_seal'";
-    assert_eq!(b.number(later).await?, 0, "it received behind the seal");
+    assert_eq!(b.number(later).await?, 0, "the standby received WAL after the seal");
     Ok(())
 }
 
@@ -103,12 +105,12 @@ fn a_standby_with_an_apply_delay_seals_beside_a_living_primary_and_tells_all_it_
     on_every_major(|bin| seals(bin, Some("1h")));
 }
 
-/// After a new start nothing is known of what was received: only the files tell.
+/// After a restart the receive position is unknown, and only the files show the end of WAL.
 #[test]
 fn a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before() {
     on_every_major(|bin| async move {
         let (a, b, written) = held(&bin, Some("1h")).await?;
-        // Recovery ends with the segment behind a switch.
+        // After a WAL switch record, recovery ends at the end of the segment.
         a.run("SELECT pg_switch_wal()").await?;
         let switched = a.flushed().await?;
         wait_received(&b, switched).await?;
@@ -118,7 +120,7 @@ fn a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before() {
         ensure!(before.1 >= written, "{before:?}");
         b.crash().await?;
         b.start().await?;
-        b.wait_status("it waits for the delay", |status| match status {
+        b.wait_status("delayed replay", |status| match status {
             PostgresStatus::Standby(standby) => standby.replay_is_held.then_some(()),
             _ => None,
         })
@@ -131,7 +133,7 @@ fn a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before() {
     });
 }
 
-/// What recovery has not replayed may change over to another timeline further on.
+/// The unreplayed WAL may contain a timeline switch.
 #[test]
 fn the_end_of_held_wal_is_on_the_timeline_that_recovery_would_go_over_to() {
     on_every_major(|bin| async move {
@@ -152,7 +154,7 @@ fn the_end_of_held_wal_is_on_the_timeline_that_recovery_would_go_over_to() {
             }
         }
         b.start().await?;
-        b.wait_status("it waits for the delay", |status| match status {
+        b.wait_status("delayed replay", |status| match status {
             PostgresStatus::Standby(standby) => standby.replay_is_held.then_some(()),
             _ => None,
         })

@@ -1,4 +1,5 @@
-//! What recovery refuses to lower, lowered by the run that records it.
+//! Tests lowering the parameters that recovery refuses to lower, by a separate run that records the
+//! new values in WAL.
 
 use anyhow::{Context, Result};
 use cluster_core::model::member::PendingRestart;
@@ -14,14 +15,14 @@ fn wants(server: &Server, name: &str, value: &str) -> ConfigInputs {
     inputs
 }
 
-/// Starts it sealed; where its WAL ends.
+/// Starts the server as a sealed standby and returns its end of WAL.
 async fn start_sealed(server: &Server, inputs: &ConfigInputs) -> Result<Lsn> {
     server.postgres.start_standby(inputs).await?;
     server.postgres.wait_answering(LIMIT).await?;
     Ok(server.wait_end_of_wal().await?.proven_end())
 }
 
-/// A clean stop of a primary; where its WAL ends.
+/// Stops a primary cleanly and returns its end of WAL.
 async fn stop_cleanly(server: &Server, timeline: TimelineId) -> Result<Lsn> {
     server.stop().await?;
     let control = server.postgres.control_data().await?;
@@ -33,11 +34,12 @@ async fn stop_cleanly(server: &Server, timeline: TimelineId) -> Result<Lsn> {
 
 async fn waits(server: &Server, name: &str) -> Result<Option<PendingRestart>> {
     let found = server.postgres.pending_restart().await?;
-    Ok(found.what.into_iter().find(|it| it.name == name))
+    Ok(found.what.into_iter().find(|pending| pending.name == name))
 }
 
-/// [L1]: the primary first, in place, then its standby, which needs neither a clone nor a rewind. What else
-/// WAL records about the configuration stays as it is: less of it would cost commit timestamps.
+/// The primary is lowered first, in place, and then its standby, which needs neither a clone nor a
+/// rewind. The other parameters recorded in WAL must stay unchanged, or commit timestamps would be
+/// lost.
 #[test]
 fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
     on_every_major(|bin| async move {
@@ -56,21 +58,22 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         let name = "max_connections";
         let (lower, of_b) = (wants(&a, name, "40"), wants(&b, name, "40"));
         a.postgres.apply_config(&lower).await?;
-        let held = waits(&a, name).await?.context("it waits")?;
+        let held = waits(&a, name).await?.context("a restart is pending")?;
         assert_eq!(held.to_string(), "max_connections 100 -> 40");
-        assert!(held.is_held, "a start alone does not do it");
+        assert!(held.is_held, "a plain restart cannot lower the value");
 
         b.postgres.detach(LIMIT).await?;
         let start = stop_cleanly(&a, TimelineId(2)).await?;
         let wrong = a
             .postgres
             .lower_parameters(&lower, TimelineId(2), Lsn(start.0 - 8));
-        assert!(wrong.await.is_err(), "not where its Grant would start");
+        assert!(wrong.await.is_err(), "must refuse a position other than the start of the grant");
         let end = a
             .postgres
             .lower_parameters(&lower, TimelineId(2), start)
             .await?;
-        // A few records; and a page of the catalogue for each whose hints nobody had set yet.
+        // A few records, plus a full-page image of each catalog page whose hint bits were not set
+        // yet.
         assert!(
             start < end && end.0 - start.0 < 64 << 10,
             "{start} to {end}"
@@ -91,8 +94,8 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         a.run("CREATE TABLE later (i int)").await?;
         b.wait_replayed(a.flushed().await?).await?;
         assert_eq!(b.text("SHOW max_connections").await?, "100");
-        let free = waits(&b, name).await?.context("it waits")?;
-        assert!(!free.is_held, "it has replayed the record: a start does it");
+        let free = waits(&b, name).await?.context("a restart is pending")?;
+        assert!(!free.is_held, "after replaying the record, a plain restart lowers the value");
         b.stop().await?;
         b.postgres.start_standby(&follows).await?;
         b.postgres.wait_answering(LIMIT).await?;
@@ -102,8 +105,8 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
     });
 }
 
-/// A standby that is lost right after it replayed the record begins before it again: with the lower value it
-/// could not replay what was prepared then, and would end at every start.
+/// A standby that crashes just after replaying the record restarts from before it. With the lower
+/// value it could not replay the earlier prepared transactions, and every start would fail.
 #[test]
 fn a_standby_that_crashed_starts_with_what_it_had_until_it_ends_cleanly() {
     on_every_major(|bin| async move {
@@ -155,7 +158,8 @@ fn a_standby_that_crashed_starts_with_what_it_had_until_it_ends_cleanly() {
     });
 }
 
-/// Killed when it has begun to write: the next start is a standby's all the same, and it can be promoted.
+/// If the run is killed after it has begun to write, the server still starts as a standby and can
+/// be promoted.
 #[test]
 fn a_run_that_is_killed_leaves_a_server_that_starts_as_ever() {
     on_every_major(|bin| async move {
@@ -169,27 +173,28 @@ fn a_run_that_is_killed_leaves_a_server_that_starts_as_ever() {
             let control = data_dir.join("global/pg_control");
             let before = std::fs::read(&control)?;
             let pid = wait_for_tool("postgres", &data_dir)?;
-            kill_when(pid, || std::fs::read(&control).is_ok_and(|it| it != before))?;
+            kill_when(pid, || std::fs::read(&control).is_ok_and(|bytes| bytes != before))?;
             anyhow::Ok(data_dir.join("standby.signal").exists())
         });
         let run = a.postgres.lower_parameters(&lower, TimelineId(2), start);
-        assert!(run.await.is_err(), "it was killed");
+        assert!(run.await.is_err(), "the run was killed");
         let had_signal = killer.join().expect("no panic")?;
-        assert!(!had_signal, "it was in the middle of it");
-        // As if the daemon had died with it.
+        assert!(!had_signal, "the kill must hit the middle of the run");
+        // Simulate that the daemon died too, before it could restore `standby.signal`.
         let _ = std::fs::remove_file(a.data_dir().join("standby.signal"));
         assert!(start_sealed(&a, &lower).await? >= start);
         assert_eq!(
             a.postgres.refusal(&a.postgres.inputs()),
             None,
-            "no parameter is to blame"
+            "no parameter must be reported as rejected"
         );
         assert_eq!(a.promote(2, 3).await?.timeline, TimelineId(3));
         Ok(())
     });
 }
 
-/// More is prepared than the lower value allows: PostgreSQL says so, and runs with what it had.
+/// With more prepared transactions than the lower value allows, PostgreSQL rejects it and the
+/// server keeps the old value.
 #[test]
 fn a_value_that_the_run_refuses_is_taken_back() {
     on_every_major(|bin| async move {
@@ -203,10 +208,10 @@ fn a_value_that_the_run_refuses_is_taken_back() {
             .await?;
         let lower = wants(&a, name, "0");
         a.postgres.apply_config(&lower).await?;
-        assert!(waits(&a, name).await?.context("it waits")?.is_held);
+        assert!(waits(&a, name).await?.context("a restart is pending")?.is_held);
         let start = stop_cleanly(&a, TimelineId(3)).await?;
         let run = a.postgres.lower_parameters(&lower, TimelineId(3), start);
-        assert!(run.await.is_err(), "one is prepared");
+        assert!(run.await.is_err(), "a prepared transaction exists");
         assert_eq!(
             start_sealed(&a, &lower).await?,
             start,
@@ -216,7 +221,7 @@ fn a_value_that_the_run_refuses_is_taken_back() {
         let refusal = a
             .postgres
             .refusal(&a.postgres.inputs())
-            .context("it is told")?;
+            .context("the rejection is reported")?;
         assert!(refusal.to_string().contains("prepared"), "{refusal}");
         Ok(())
     });

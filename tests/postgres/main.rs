@@ -1,8 +1,8 @@
-//! The façade against real servers, under the real guard, for each major version.
+//! Tests `clusterd::postgres` against real servers under the real guard, for each major version.
 //!
-//! Which servers: `MATRIARCH_PG_BINS` (a list of `bin` folders separated by colons), else every
-//! `/usr/lib/postgresql/*/bin` and what `cargo xtask` has put under `target/postgres`. None found is
-//! a failure. Started as root, servers run as user `postgres`.
+//! The versions come from `MATRIARCH_PG_BINS` (colon-separated `bin` directories), or else from
+//! `/usr/lib/postgresql/*/bin` and what `cargo xtask` installed under `target/postgres`. The tests
+//! fail if none is found. When run as root, servers run as user `postgres`.
 
 mod access;
 mod basebackup;

@@ -1,4 +1,4 @@
-//! One server of a test: a directory of its own, a guard of its own, a port of its own.
+//! A test server with its own directory, guard and port.
 
 use std::future::Future;
 use std::net::TcpListener;
@@ -22,10 +22,10 @@ use tempfile::TempDir;
 /// Long enough for a loaded machine, short enough for a test to end.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// The passwords of all test roles hold this, so that logs can be searched for it.
+/// The password of all test roles, distinctive so that logs can be searched for it.
 pub const CANARY: &str = "canary:pass\\word";
 
-/// Runs a test against every major found, and says which one failed.
+/// Runs a test against every installed major version, and names the one that fails.
 pub fn on_every_major<F, R>(test: F)
 where
     F: Fn(PathBuf) -> R,
@@ -52,7 +52,7 @@ fn bins() -> Result<Vec<PathBuf>> {
         return Ok(std::env::split_paths(&list).collect());
     }
     let me = std::env::current_exe()?;
-    let target = me.ancestors().nth(3).context("a test lies under target")?;
+    let target = me.ancestors().nth(3).context("the test binary is not under target/")?;
     let mut found = Vec::new();
     for root in [Path::new("/usr/lib/postgresql"), &target.join("postgres")] {
         for entry in root.read_dir().into_iter().flatten().flatten() {
@@ -72,7 +72,7 @@ fn bins() -> Result<Vec<PathBuf>> {
 
 fn guard_program() -> Result<PathBuf> {
     let me = std::env::current_exe()?;
-    let folder = me.ancestors().nth(2).context("a test lies under target")?;
+    let folder = me.ancestors().nth(2).context("the test binary is not under target/")?;
     let program = folder.join("clusterd-guard");
     ensure!(
         program.is_file(),
@@ -81,7 +81,7 @@ fn guard_program() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// A member's server.
+/// One member's PostgreSQL server.
 pub struct Server {
     pub name: String,
     pub postgres: Postgres,
@@ -91,7 +91,7 @@ pub struct Server {
     place: TempDir,
 }
 
-/// The guard's process; it must not outlive a test that fails before its server is complete.
+/// Kills the guard on drop, also if a test fails before its `Server` is constructed.
 struct Guarding(Child);
 
 impl Drop for Guarding {
@@ -103,7 +103,8 @@ impl Drop for Guarding {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // The kernel stops PostgreSQL with the guard; wait, so that nothing outlives the test.
+        // The guard's death stops PostgreSQL (parent-death signal). Wait, so that no process
+        // outlives the test.
         let pid_file = self.data_dir().join("postmaster.pid");
         let _ = self.guard.0.kill();
         let _ = self.guard.0.wait();
@@ -123,8 +124,8 @@ impl Drop for Server {
     }
 }
 
-/// A port that nobody listens on and that no outgoing connection is given: those come from the kernel's
-/// range, which begins above all of these.
+/// Returns a free port below the kernel's ephemeral range, so that no outgoing connection can take
+/// it.
 fn free_port() -> Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // cargo-nextest gives each running test process a distinct slot.
@@ -149,7 +150,7 @@ fn read_pid(path: &Path) -> Option<i32> {
         .ok()
 }
 
-/// The system's user that servers run as.
+/// Returns the OS user that servers run as.
 pub fn os_user() -> String {
     if nix::unistd::geteuid().is_root() {
         return "postgres".to_owned();
@@ -161,28 +162,28 @@ pub fn os_user() -> String {
         .name
 }
 
-/// Gives a path to the user that servers run as.
+/// Changes the owner of a path to the user that servers run as.
 pub fn hand_over(path: &Path) -> Result<()> {
-    let user = nix::unistd::User::from_name(&os_user())?.context("the user of servers")?;
+    let user = nix::unistd::User::from_name(&os_user())?.context("the server's OS user does not exist")?;
     Ok(nix::unistd::chown(path, Some(user.uid), Some(user.gid))?)
 }
 
 impl Server {
-    /// A place without a database.
+    /// Creates a server without a data directory.
     pub async fn new(bin: &Path, name: &str) -> Result<Server> {
         Server::with(bin, name, |_| {}).await
     }
 
-    /// The same with other options.
+    /// Like [`Server::new`], with modified options.
     pub async fn with(
         bin: &Path,
         name: &str,
         change: impl FnOnce(&mut PostgresOptions),
     ) -> Result<Server> {
-        let place = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("mfacade-")
             .tempdir_in(cluster_tests::reaper::scratch())?;
-        hand_over(place.path())?;
+        hand_over(dir.path())?;
         let port = free_port()?;
         let role = |name: &str| Role {
             name: name.to_owned(),
@@ -191,8 +192,8 @@ impl Server {
         let mut options = PostgresOptions::new(
             name.parse()?,
             bin.to_owned(),
-            place.path().join("data"),
-            place.path().join("state"),
+            dir.path().join("data"),
+            dir.path().join("state"),
             role("replicator"),
             role("rewinder"),
         );
@@ -214,7 +215,7 @@ impl Server {
             .parameters
             .insert("log_connections".into(), "on".into());
         change(&mut options);
-        let socket = place.path().join("guard.socket");
+        let socket = dir.path().join("guard.socket");
         let guard = Guarding(
             Command::new(guard_program()?)
                 .arg("--socket")
@@ -222,7 +223,7 @@ impl Server {
                 .arg("--data-dir")
                 .arg(&options.data_dir)
                 .args(["--user", &options.os_user, "--cgroup", "none"])
-                .stderr(std::fs::File::create(place.path().join("guard.log"))?)
+                .stderr(std::fs::File::create(dir.path().join("guard.log"))?)
                 .stdout(Stdio::null())
                 .stdin(Stdio::null())
                 .spawn()?,
@@ -231,7 +232,7 @@ impl Server {
         let begin = Instant::now();
         while supervisor.ask(Request::Status).await.is_err() {
             if begin.elapsed() > LIMIT {
-                let log = std::fs::read_to_string(place.path().join("guard.log"))?;
+                let log = std::fs::read_to_string(dir.path().join("guard.log"))?;
                 bail!("the guard does not answer: {log}");
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -243,7 +244,7 @@ impl Server {
             port,
             supervisor,
             guard,
-            place,
+            place: dir,
         })
     }
 
@@ -255,13 +256,13 @@ impl Server {
         self.postgres.options().state_dir.clone()
     }
 
-    /// A directory that servers may write to.
+    /// Creates a directory that servers can write to.
     pub fn make_directory(&self, path: &Path) -> Result<()> {
         std::fs::create_dir(path)?;
         self.make_ours(path)
     }
 
-    /// Gives a directory to the user that servers run as, and to nobody else.
+    /// Makes a directory accessible only to the user that servers run as.
     pub fn make_ours(&self, path: &Path) -> Result<()> {
         use std::os::unix::fs::PermissionsExt;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))?;
@@ -272,7 +273,7 @@ impl Server {
         self.place.path()
     }
 
-    /// What the servers of these tests have in common: members at loopback, the gate closed.
+    /// Returns the default test configuration: members on loopback, client gate closed.
     pub fn inputs(&self) -> ConfigInputs {
         let member = |name: &str| MemberAddress {
             member: name.parse().expect("a valid name"),
@@ -286,7 +287,7 @@ impl Server {
         }
     }
 
-    /// This server as upstream of `of`.
+    /// Returns this server as the upstream of `of`.
     pub fn upstream(&self, of: &Server, epoch: u64) -> Upstream {
         Upstream {
             member: self.name.parse().expect("a valid name"),
@@ -302,20 +303,20 @@ impl Server {
         }
     }
 
-    /// A lease that outlasts the test.
+    /// Arms the guard with a lease that outlasts the test.
     pub async fn arm(&self, epoch: u64) -> Result<()> {
         let Answer::Status(status) = self.supervisor.ask(Request::Status).await? else {
             bail!("no status");
         };
-        let set_id = status.set.context("a server runs")?.set_id;
+        let set_id = status.set.context("no server is running")?.set_id;
         let until = boottime_ns() + 600_000_000_000;
-        let order = Arm {
+        let request = Arm {
             set_id,
             epoch,
             valid_until_ns: until,
             kill_at_ns: until,
         };
-        self.supervisor.ask(Request::Arm(order)).await?;
+        self.supervisor.ask(Request::Arm(request)).await?;
         Ok(())
     }
 
@@ -325,7 +326,7 @@ impl Server {
         self.promote_armed(epoch, timeline, LIMIT).await
     }
 
-    /// Promotes; the guard is armed already.
+    /// Promotes the server. The guard must already be armed.
     pub async fn promote_armed(
         &self,
         epoch: u64,
@@ -338,7 +339,7 @@ impl Server {
         Ok(promotion)
     }
 
-    /// initdb, first boot, promotion onto timeline 2, roles.
+    /// Runs initdb, starts the server, promotes it onto timeline 2 and creates the roles.
     pub async fn bootstrap(&self) -> Result<Promotion> {
         self.postgres.initdb().await?;
         self.start().await?;
@@ -354,7 +355,7 @@ impl Server {
         Ok(self.postgres.wait_answering(LIMIT).await?)
     }
 
-    /// A new standby of `primary` by basebackup, streaming.
+    /// Clones `primary` with a base backup and starts as its streaming standby.
     pub async fn follow_by_clone(&self, primary: &Server, epoch: u64) -> Result<()> {
         primary
             .postgres
@@ -386,7 +387,7 @@ impl Server {
         self.wait_replayed(primary.flushed().await?).await
     }
 
-    /// Looks until `wanted` finds what it wants.
+    /// Polls the status until `wanted` returns a value.
     pub async fn wait_status<T>(
         &self,
         what: &str,
@@ -441,7 +442,7 @@ impl Server {
         Ok(self.primary().await?.flushed)
     }
 
-    /// A session as superuser that is not the daemon's.
+    /// Opens a superuser session separate from the daemon's.
     pub async fn client(&self) -> Result<tokio_postgres::Client> {
         let mut config = tokio_postgres::Config::new();
         config
@@ -459,17 +460,17 @@ impl Server {
         Ok(self.client().await?.batch_execute(sql).await?)
     }
 
-    /// One number.
+    /// Runs a query that returns one integer.
     pub async fn number(&self, sql: &str) -> Result<i64> {
         Ok(self.client().await?.query_one(sql, &[]).await?.get(0))
     }
 
-    /// One text.
+    /// Runs a query that returns one string.
     pub async fn text(&self, sql: &str) -> Result<String> {
         Ok(self.client().await?.query_one(sql, &[]).await?.get(0))
     }
 
-    /// Kills everything of this server, as a crash would end it.
+    /// Kills all processes of this server, simulating a crash.
     pub async fn crash(&self) -> Result<()> {
         Ok(self.postgres.kill("the test wants a crash").await?)
     }

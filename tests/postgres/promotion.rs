@@ -1,4 +1,4 @@
-//! Promotions from where they might go wrong: replay held back, parameters too low, killed half-way.
+//! Tests difficult promotions: replay paused or delayed, parameters too low, killed halfway.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use clusterd::postgres::{ConfigInputs, StopMode};
 use crate::interrupted::kill_when;
 use crate::place::{LIMIT, Server, on_every_major};
 
-/// A standby that has received 1000 rows and replayed none of them; its primary is gone.
+/// Returns a crashed primary and a standby that has received 1000 rows without replaying them.
 async fn received_and_not_replayed(
     bin: &std::path::Path,
     delay: Option<&str>,
@@ -45,14 +45,14 @@ async fn received_and_not_replayed(
     b.wait_status("1000 rows received", received).await?;
     ensure!(
         b.number("SELECT count(*) FROM t").await? == 0,
-        "they were replayed, so this shows nothing"
+        "test setup failed: the rows were replayed"
     );
     a.crash().await?;
     b.postgres.detach(LIMIT).await?;
     let standby = b.standby().await?;
     ensure!(
         !standby.at_end_of_wal,
-        "what it has received and not replayed is no proven position: {standby:?}"
+        "a standby with unreplayed WAL must not be at the end of WAL: {standby:?}"
     );
     Ok((a, b))
 }
@@ -77,9 +77,9 @@ fn x24_a_promotion_replays_what_an_apply_delay_held_back() {
     });
 }
 
-/// The primary is restarted with more connections than its running standby has: replay pauses, and
-/// a promotion would end the server. It is seen as paused, which is a reason not to promote it
-/// (`a_member_that_says_why_not_is_no_candidate`), and its next start cures it.
+/// The primary restarts with a higher `max_connections` than its running standby. Replay pauses,
+/// and a promotion would shut the standby down. The pause is reported, which rules out promotion
+/// (`a_member_that_says_why_not_is_no_candidate`), and a restart fixes it.
 #[test]
 fn x23_a_running_standby_with_less_than_the_primary_is_seen_paused_and_cured_by_its_next_start() {
     on_every_major(|bin| async move {
@@ -121,8 +121,8 @@ fn x23_a_running_standby_with_less_than_the_primary_is_seen_paused_and_cured_by_
     });
 }
 
-/// PostgreSQL removes the signal before the end of recovery is durable. Killed in between, it
-/// leaves a directory that anybody else's start would open as a primary on its old timeline.
+/// PostgreSQL removes `standby.signal` before the end of recovery is durable. A kill in between
+/// leaves a directory that a manual start would open as a primary on its old timeline.
 #[test]
 fn x17_a_promotion_killed_after_it_removed_the_signal_leaves_a_standby() {
     on_every_major(|bin| async move {
@@ -143,15 +143,15 @@ fn x17_a_promotion_killed_after_it_removed_the_signal_leaves_a_standby() {
         killer.await??;
         ensure!(
             promoted.is_err(),
-            "a promotion that was killed is no promotion: {promoted:?}"
+            "a killed promotion must fail: {promoted:?}"
         );
-        // As dangerous as it gets: no signal, and no history of a new timeline.
+        // The worst case: no `standby.signal`, and no history file of a new timeline.
         ensure!(!b.data_dir().join("standby.signal").exists());
         ensure!(!b.data_dir().join("pg_wal/00000003.history").exists());
         b.crash().await?;
         b.start().await?;
         let refused = b.run("CREATE TABLE second_primary ()").await;
-        ensure!(refused.is_err(), "it accepts writes");
+        ensure!(refused.is_err(), "the server accepts writes");
         let standby = b.wait_end_of_wal().await?;
         assert_eq!(standby.timeline, TimelineId(2));
         assert_eq!(b.promote(3, 4).await?.timeline, TimelineId(4));

@@ -1,4 +1,4 @@
-//! Follow, detach, prove the end of WAL, attach again.
+//! Tests following an upstream, detaching, verifying the end of WAL and attaching again.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn a_standby_follows_under_its_name_is_detached_and_attached_again() {
         let follows = b
             .wait_status("streaming", |status| match status {
                 PostgresStatus::Standby(standby)
-                    if standby.receiver.as_ref().is_some_and(|it| it.is_streaming) =>
+                    if standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming) =>
                 {
                     Some(standby.clone())
                 }
@@ -32,7 +32,7 @@ fn a_standby_follows_under_its_name_is_detached_and_attached_again() {
             })
             .await?;
         assert_eq!(follows.timeline, TimelineId(2));
-        let upstream = follows.follows.expect("it follows");
+        let upstream = follows.follows.expect("an upstream");
         assert_eq!((upstream.member.as_str(), upstream.epoch), ("a", Epoch(1)));
         let sender = a.primary().await?.senders.pop().expect("a walsender");
         assert_eq!(sender.application_name, "b~00000001~1");
@@ -46,15 +46,15 @@ fn a_standby_follows_under_its_name_is_detached_and_attached_again() {
         b.postgres.attach(a.upstream(&b, 2)).await?;
         b.wait_replayed(beyond).await?;
         assert_eq!(
-            b.standby().await?.follows.expect("it follows").epoch,
+            b.standby().await?.follows.expect("an upstream").epoch,
             Epoch(2)
         );
         Ok(())
     });
 }
 
-/// A standby that acknowledged, crashed and restarted reports less for a while (X1): its position
-/// counts only with the proof.
+/// After a crash and restart, a standby briefly reports less WAL than it acknowledged. Its position
+/// counts only once it has verifiably reached the end of WAL.
 #[test]
 fn x1_a_restarted_standby_proves_its_end_of_wal_before_its_position_counts() {
     on_every_major(|bin| async move {
@@ -88,7 +88,7 @@ fn x1_a_restarted_standby_proves_its_end_of_wal_before_its_position_counts() {
             "{proven:?} {acknowledged}"
         );
         println!(
-            "{under_reports} looks saw less than was acknowledged, none of them with the proof"
+            "{under_reports} polls saw less than was acknowledged, all before the end of WAL"
         );
         b.promote(2, 3).await?;
         assert_eq!(b.number("SELECT count(*) FROM t").await?, 40000);
@@ -96,8 +96,9 @@ fn x1_a_restarted_standby_proves_its_end_of_wal_before_its_position_counts() {
     });
 }
 
-/// The postmaster tells its children one by one that the configuration changed. Held up before it tells the startup
-/// process, it holds up no detach: that process is told by us, too, and knows before the detach is over.
+/// The postmaster signals a configuration change to its children one by one. Stalling it before it
+/// signals the startup process must not delay a detach, because the daemon also signals that
+/// process, which has reloaded before the detach returns.
 #[cfg(target_arch = "x86_64")]
 #[test]
 fn a_detach_does_not_depend_on_when_the_postmaster_tells_the_startup_process() {
@@ -119,12 +120,12 @@ fn a_detach_does_not_depend_on_when_the_postmaster_tells_the_startup_process() {
         let detaching = tokio::spawn(async move { postgres.detach(LIMIT).await });
         tokio::task::spawn_blocking(move || is_held.recv_timeout(LIMIT)).await??;
         detaching.await??;
-        ensure!(is_over(receiver), "detached beside a receiver");
+        ensure!(is_over(receiver), "the WAL receiver outlived the detach");
         let end = b.wait_end_of_wal().await?.proven_end();
         a.run("CREATE TABLE unseen ()").await?;
         go.send(())?;
         holder.await??;
-        // Nor does it begin to ask again when it is told a second time.
+        // The second, delayed SIGHUP must not restart the WAL receiver.
         sleep(Duration::from_millis(300)).await;
         let seen = b.wait_end_of_wal().await?;
         ensure!(
@@ -135,14 +136,16 @@ fn a_detach_does_not_depend_on_when_the_postmaster_tells_the_startup_process() {
     });
 }
 
-/// Whether a process can do nothing more: one that ends has no memory, and so no arguments, before it is gone.
+/// Returns whether a process can no longer run. An exiting process releases its memory, and with it
+/// its command line, before it disappears.
 #[cfg(target_arch = "x86_64")]
 fn is_over(pid: i32) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline"));
     arguments.unwrap_or_default().is_empty()
 }
 
-/// X10: with its startup process frozen, a standby whose conninfo is cleared still receives.
+/// While its startup process is frozen, a standby keeps receiving WAL although `primary_conninfo`
+/// is cleared.
 #[test]
 fn x10_a_cleared_conninfo_is_no_seal_while_the_receiver_lives() {
     on_every_major(|bin| async move {
@@ -166,7 +169,8 @@ fn x10_a_cleared_conninfo_is_no_seal_while_the_receiver_lives() {
     });
 }
 
-/// X23: replay pauses when the primary's `max_connections` grows; here the larger value is used.
+/// Replay would pause if the primary's `max_connections` were larger, so the standby uses the
+/// larger value.
 #[test]
 fn x23_a_standby_that_is_started_with_less_than_the_primary_has_runs_with_the_primarys_value() {
     on_every_major(|bin| async move {
@@ -198,7 +202,7 @@ fn x23_a_standby_that_is_started_with_less_than_the_primary_has_runs_with_the_pr
     });
 }
 
-/// Builds without TLS refuse `ssl = on` before anything is applied; the others stream encrypted.
+/// Builds without TLS reject `ssl = on` during validation. The others stream over TLS.
 #[test]
 fn members_stream_and_rewind_over_tls_when_it_is_configured() {
     on_every_major(|bin| async move {
@@ -237,7 +241,7 @@ fn members_stream_and_rewind_over_tls_when_it_is_configured() {
         let a = Server::with(&bin, "a", with_tls).await?;
         let problems = a.postgres.validate_parameters(&Default::default()).await?;
         if !problems.is_empty() {
-            assert!(problems.iter().any(|it| it.contains("SSL")), "{problems:?}");
+            assert!(problems.iter().any(|problem| problem.contains("SSL")), "{problems:?}");
             println!("{}: this build has no TLS", bin.display());
             return Ok(());
         }
@@ -246,13 +250,13 @@ fn members_stream_and_rewind_over_tls_when_it_is_configured() {
         b.follow_by_clone(&a, 1).await?;
         let encrypted =
             "SELECT count(*) FROM pg_stat_replication r JOIN pg_stat_ssl s USING (pid) WHERE s.ssl";
-        // It has all there is by its copy; that it also streams comes a moment later.
+        // The clone already has all WAL, so streaming may start slightly later.
         let begin = tokio::time::Instant::now();
         while a.number(encrypted).await? != 1 {
-            anyhow::ensure!(begin.elapsed() < LIMIT, "nobody streams over TLS");
+            anyhow::ensure!(begin.elapsed() < LIMIT, "no standby streams over TLS");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        // Without TLS nobody comes in as the replication role.
+        // The replication and rewind roles cannot connect without TLS.
         let plain = format!(
             "host=127.0.0.1 port={} user=rewinder dbname=postgres password=x",
             a.port

@@ -1,4 +1,4 @@
-//! Rejoin of an old primary, and rewinds that cannot be or were interrupted.
+//! Tests rejoining an old primary, and impossible or interrupted rewinds.
 
 use anyhow::{Context, Result, ensure};
 use cluster_core::decide::rule_setter::{SetterStep, SetterView, rule_step};
@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use crate::interrupted::{kill_when, wait_for_tool};
 use crate::place::{LIMIT, Server, on_every_major};
 
-/// A has crashed with rows that B never saw; B is the primary of timeline 3.
+/// A has crashed with rows that B never received. B is the primary on timeline 3.
 async fn diverged(bin: &std::path::Path) -> Result<(Server, Server, Promotion)> {
     diverged_after(bin, "SELECT").await
 }
 
-/// The same; what `common` writes both have, so that the fork lies behind it.
+/// Like [`diverged`], but both servers have the writes of `common`, so the fork comes after them.
 async fn diverged_after(
     bin: &std::path::Path,
     common: &str,
@@ -45,7 +45,8 @@ fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() 
     on_every_major(|bin| async move {
         let (a, b, promotion) = diverged(&bin).await?;
         let upstream = b.upstream(&a, 2);
-        // First recovery, with the signal and without upstream; pg_rewind itself could not do it.
+        // Crash recovery must run first, as a standby without upstream. pg_rewind cannot do that
+        // itself with `standby.signal` present.
         let refused = a
             .postgres
             .rewind(&upstream, &[TimelineId(2)], promotion.fork)
@@ -54,9 +55,9 @@ fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() 
             matches!(refused, Err(Error::NeedsClone { .. })),
             "{refused:?}"
         );
-        // A clone would be the next step: what only A has is kept before.
-        let aside = a.state_dir().join("divergent-wal");
-        assert!(aside.read_dir()?.count() == 1, "{}", aside.display());
+        // A clone would be the next step, so the WAL that only A has is saved first.
+        let saved_dir = a.state_dir().join("divergent-wal");
+        assert!(saved_dir.read_dir()?.count() == 1, "{}", saved_dir.display());
         a.start().await?;
         let ended = a.wait_end_of_wal().await?;
         assert!(ended.end_of_wal() > promotion.fork && ended.timeline == TimelineId(2));
@@ -65,8 +66,8 @@ fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() 
             .postgres
             .rewind(&upstream, &[TimelineId(2)], promotion.fork)
             .await?;
-        let saved = outcome.divergent_wal.expect("it is small enough to keep");
-        assert!(saved.read_dir()?.count() >= 1, "divergent WAL is set aside");
+        let saved = outcome.divergent_wal.expect("the divergent WAL is small enough to keep");
+        assert!(saved.read_dir()?.count() >= 1, "the divergent WAL must be saved");
         assert!(a.postgres.has_standby_signal() && a.postgres.any_marker().is_none());
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
@@ -96,12 +97,13 @@ fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() 
     });
 }
 
-/// X28: without the ladder of a rejoin in front, an old primary with a tail of its own confirms what it
-/// does not have. The new one's own look at its walsenders tells it.
+/// Without the rejoin checks, a diverged old primary acknowledges WAL that it does not have. The
+/// new primary detects this by inspecting its walsenders.
 #[test]
 fn x28_a_diverged_old_primary_under_a_sync_name_is_seen_as_poison() {
     on_every_major(|bin| async move {
-        // A copy begins a segment; with the fork just there nothing would be asked of B.
+        // A base backup starts a new segment. With the fork exactly there, A would request nothing
+        // from B.
         let (a, b, _) = diverged_after(&bin, "CREATE TABLE common (i int)").await?;
         let upstream = b.upstream(&a, 2);
         let slot = upstream.slot.clone().expect("tests use slots");
@@ -141,14 +143,14 @@ fn x28_a_diverged_old_primary_under_a_sync_name_is_seen_as_poison() {
                     assert_eq!(name, "a~00000001~2");
                     return Ok(());
                 }
-                _ => ensure!(begin.elapsed() < LIMIT, "never seen; last: {seen:?}"),
+                _ => ensure!(begin.elapsed() < LIMIT, "the diverged standby was never detected; last status: {seen:?}"),
             }
         }
     });
 }
 
-/// What the source wrote last may be lost with it; without that a rewound copy is not consistent, however
-/// long it is left alone.
+/// The source's latest WAL may be lost with the source. Without that WAL, a rewound copy never
+/// becomes consistent.
 #[test]
 fn a_rewound_server_that_is_not_consistent_is_told_from_one_that_starts_or_is_stopped() {
     on_every_major(|bin| async move {
@@ -160,7 +162,7 @@ fn a_rewound_server_that_is_not_consistent_is_told_from_one_that_starts_or_is_st
         a.postgres
             .rewind(&upstream, &[TimelineId(2)], promotion.fork)
             .await?;
-        let is_unusable = |seen: &PostgresStatus| matches!(seen, PostgresStatus::Unusable { clone_would_cure: true, why } if why.contains("rewound"));
+        let is_unusable = |seen: &PostgresStatus| matches!(seen, PostgresStatus::Unusable { clone_would_cure: true, why } if why.contains("stopped after a rewind"));
         let seen = a.postgres.observe().await;
         assert!(is_unusable(&seen), "{seen:?}");
         for entry in std::fs::read_dir(a.data_dir().join("pg_wal"))?.flatten() {
@@ -180,24 +182,25 @@ fn a_rewound_server_that_is_not_consistent_is_told_from_one_that_starts_or_is_st
             assert!(begin.elapsed() < LIMIT, "{seen:?}");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
-        // The end of the base backup that B was made from begins at the same checkpoint, and takes
-        // the rewind's mark out of the control file.
+        // B's base backup started at the same checkpoint, so replaying its end-of-backup record
+        // clears the rewind's flag in the control file.
         while a.postgres.control_data().await?.backup_end_required {
-            assert!(begin.elapsed() < LIMIT, "the end of the backup is replayed");
+            assert!(begin.elapsed() < LIMIT, "the end of the backup was not replayed");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
         let seen = a.postgres.observe().await;
         assert!(is_seen(&seen), "{seen:?}");
-        // In stages, as the daemon does: on a busy machine PostgreSQL 18 was seen to go on waiting for WAL after a fast stop.
+        // Escalate as the daemon does: on a busy machine, PostgreSQL 18 may keep waiting for WAL
+        // after a fast stop.
         a.postgres.stop_budgeted(LIMIT).await?;
-        // A daemon that was started meanwhile knows it too.
+        // A restarted daemon reaches the same conclusion.
         let supervisor: std::sync::Arc<dyn Supervisor> = a.supervisor.clone();
         let again = Postgres::open(a.postgres.options().clone(), supervisor).await?;
         let seen = again.observe().await;
         assert!(is_unusable(&seen), "{seen:?}");
         let seen = a.postgres.observe().await;
         assert!(is_unusable(&seen), "{seen:?}");
-        // With its source it becomes consistent, and is an ordinary standby from then on.
+        // Streaming from its source, the server becomes consistent and is then an ordinary standby.
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
             .apply_slots(&[WantedSlot {
@@ -246,7 +249,7 @@ fn a_source_that_cannot_be_reached_changes_nothing() {
 fn an_interrupted_rewind_is_never_started_and_a_clone_cures_it() {
     on_every_major(|bin| async move {
         let (a, b, _) = diverged(&bin).await?;
-        // As a rewind leaves it when everything dies in the middle.
+        // The marker that a crash during a rewind leaves.
         std::fs::write(a.state_dir().join("unfinished-rewind"), "b")?;
         let seen = a.postgres.observe().await;
         assert!(
@@ -273,12 +276,12 @@ fn an_interrupted_rewind_is_never_started_and_a_clone_cures_it() {
     });
 }
 
-/// X18: killed anywhere, a rewind leaves a directory that is not started. Two moments: it has begun
-/// to copy; it has copied everything and not yet written the control file.
+/// A rewind killed at any point leaves a directory that is never started. Two points are tested:
+/// after copying has begun, and after copying but before the control file is written.
 #[test]
 fn x18_a_rewind_killed_in_the_middle_is_never_started() {
     on_every_major(|bin| async move {
-        for moment in ["copying", "copied"] {
+        for stage in ["copying", "copied"] {
             let (a, b, promotion) = diverged(&bin).await?;
             a.start().await?;
             a.wait_end_of_wal().await?;
@@ -288,28 +291,28 @@ fn x18_a_rewind_killed_in_the_middle_is_never_started() {
             let before = copied.metadata()?.modified()?;
             let killer = tokio::task::spawn_blocking(move || {
                 let pid = wait_for_tool("pg_rewind", &data)?;
-                kill_when(pid, || match moment {
+                kill_when(pid, || match stage {
                     "copying" => copied
                         .metadata()
-                        .and_then(|it| it.modified())
+                        .and_then(|metadata| metadata.modified())
                         .is_ok_and(|now| now != before),
                     _ => data.join("backup_label").exists(),
                 })
             });
             let upstream = b.upstream(&a, 2);
-            let ended = a
+            let result = a
                 .postgres
                 .rewind(&upstream, &[TimelineId(2)], promotion.fork)
                 .await;
-            killer.await?.with_context(|| format!("when it {moment}"))?;
+            killer.await?.with_context(|| format!("kill at stage {stage}"))?;
             assert!(
-                matches!(ended, Err(Error::NeedsClone { .. })),
-                "{moment}: {ended:?}"
+                matches!(result, Err(Error::NeedsClone { .. })),
+                "{stage}: {result:?}"
             );
             let started = a.postgres.start_standby(&a.inputs()).await;
             assert!(
                 matches!(started, Err(Error::Unfinished { .. })),
-                "{moment}: {started:?}"
+                "{stage}: {started:?}"
             );
             a.follow_by_clone(&b, 2).await?;
             assert_eq!(
@@ -340,7 +343,7 @@ fn x19_a_rewound_directory_has_its_signal_and_starts_read_only() {
                 reached: None,
             }])
             .await?;
-        // It is consistent only at a position whose WAL the source has.
+        // The server becomes consistent only with WAL from the source.
         let inputs = ConfigInputs {
             upstream: Some(upstream),
             ..a.inputs()
@@ -355,7 +358,7 @@ fn x19_a_rewound_directory_has_its_signal_and_starts_read_only() {
     });
 }
 
-/// pg_rewind compares timeline numbers only.
+/// pg_rewind compares only timeline numbers.
 #[test]
 fn x15_no_rewind_required_is_not_taken_as_proof() {
     on_every_major(|bin| async move {
@@ -375,7 +378,7 @@ fn x15_no_rewind_required_is_not_taken_as_proof() {
         a.postgres.checkpoint(LIMIT).await?;
         let error = b.postgres.rewind(&upstream, &[TimelineId(2)], fork).await;
         assert!(
-            matches!(&error, Err(Error::NeedsClone { why }) if why.contains("ledger")),
+            matches!(&error, Err(Error::NeedsClone { why }) if why.contains("found no divergence")),
             "{error:?}"
         );
         assert!(b.postgres.any_marker().is_none(), "nothing was changed");

@@ -1,4 +1,4 @@
-//! Start, stop, crash, promote; a server somebody else starts.
+//! Tests start, stop, crash and promotion, and a server started outside the daemon.
 
 use std::fs::Permissions;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -26,7 +26,7 @@ fn a_new_database_boots_read_only_and_is_promoted_onto_timeline_two() {
         let refused = a
             .run("CREATE TABLE t (i int)")
             .await
-            .expect_err("it is in recovery");
+            .expect_err("the server is in recovery");
         assert!(
             format!("{refused:?}").contains("read-only transaction"),
             "{refused:?}"
@@ -43,7 +43,7 @@ fn a_new_database_boots_read_only_and_is_promoted_onto_timeline_two() {
         );
         assert!(
             primary.has_signal,
-            "the signal lies under the running primary"
+            "standby.signal must exist under a running primary"
         );
         assert!(!primary.is_open);
         a.run("CREATE TABLE t (i int)").await?;
@@ -81,7 +81,7 @@ fn an_option_of_initdb_and_a_program_in_its_place_make_the_first_data() {
 
         let folder = tempfile::tempdir()?;
         let program = folder.path().join("first-data");
-        // Says yes and leaves nothing the first time.
+        // On its first run, the script succeeds without creating any data.
         let text = format!(
             "#!/bin/sh\n[ \"$1 $2\" = 'of-mine --scope=main' ] || exit 3\ndata=${{3#--datadir=}}\n\
              [ -e {0}/tried ] || {{ touch {0}/tried; exit 0; }}\n\
@@ -113,7 +113,7 @@ fn a_server_that_cannot_start_says_why_and_where_there_is_more() {
         let b = Server::new(&bin, "b").await?;
         b.postgres.initdb().await?;
         let port = b.postgres.options().port;
-        let _somebody = std::net::TcpListener::bind(("127.0.0.1", port))?;
+        let _port_holder = std::net::TcpListener::bind(("127.0.0.1", port))?;
         let ended = b.start().await.expect_err("its port is in use");
         let text = format!("{ended:#}");
         let log = b.postgres.output_file().display().to_string();
@@ -155,7 +155,7 @@ fn x26_a_crashed_primary_comes_back_read_only_and_is_promoted_onto_a_new_timelin
             .await?;
         a.crash().await?;
         let PostgresStatus::Stopped(stopped) = a.postgres.observe().await else {
-            panic!("it is stopped");
+            panic!("the server is not stopped");
         };
         assert!(!stopped.clean && stopped.has_signal && !stopped.was_in_recovery);
         a.start().await?;
@@ -168,7 +168,8 @@ fn x26_a_crashed_primary_comes_back_read_only_and_is_promoted_onto_a_new_timelin
     });
 }
 
-/// PostgreSQL would cure the crash of one process by itself, and show what nobody has confirmed (C10, X6).
+/// PostgreSQL would recover from the crash of one process by itself, and expose commits that no
+/// standby has acknowledged.
 #[test]
 fn a_server_that_lost_a_process_ends_and_stays_ended() {
     on_every_major(|bin| async move {
@@ -179,10 +180,10 @@ fn a_server_that_lost_a_process_ends_and_stays_ended() {
         kill(writer, Signal::SIGKILL)?;
         let ended = |seen: &PostgresStatus| match seen {
             PostgresStatus::Stopped(_) => Some(Ok(())),
-            PostgresStatus::Standby(_) => Some(Err("it has started anew by itself")),
+            PostgresStatus::Standby(_) => Some(Err("the server restarted by itself")),
             _ => None,
         };
-        let ended = a.wait_status("its end", ended).await?;
+        let ended = a.wait_status("the server to stop", ended).await?;
         assert_eq!(ended, Ok(()));
         Ok(())
     });
@@ -244,7 +245,7 @@ fn a_foreign_pg_ctl_start_on_an_old_primary_is_read_only() {
         let refused = a.postgres.start_standby(&a.inputs()).await;
         pg_ctl("stop")?;
         assert!(
-            matches!(&seen, PostgresStatus::Unknown { why } if why.contains("somebody else")),
+            matches!(&seen, PostgresStatus::Unknown { why } if why.contains("not started by clusterd")),
             "{seen:?}"
         );
         assert!(refused.is_err(), "two servers in one directory");
@@ -259,7 +260,7 @@ fn stops_are_clean_or_immediate_and_the_control_file_says_which() {
         a.bootstrap().await?;
         a.stop().await?;
         let PostgresStatus::Stopped(stopped) = a.postgres.observe().await else {
-            panic!("it is stopped");
+            panic!("the server is not stopped");
         };
         assert!(stopped.clean && !stopped.was_in_recovery);
         assert_eq!(stopped.checkpoint_timeline, TimelineId(2));
@@ -359,12 +360,12 @@ fn no_password_is_in_a_log_an_argument_or_a_file_that_others_read() {
         a.bootstrap().await?;
         let b = Server::new(&bin, "b").await?;
         b.follow_by_clone(&a, 1).await?;
-        let secret = CANARY.split(':').next_back().expect("it has parts");
+        let secret = CANARY.split(':').next_back().expect("the password has a colon");
         for server in [&a, &b] {
             server.run("SELECT 1").await?;
             assert!(
                 server.log().contains("statement: "),
-                "statements are logged at all"
+                "statement logging must be on"
             );
             for entry in server.state_dir().read_dir()?.flatten() {
                 if entry.file_name() == "passfile" || !entry.path().is_file() {
@@ -414,7 +415,7 @@ fn functions_of_somebody_elses_are_not_asked_who_the_server_is() {
             .await?;
         let fooled = "SELECT pg_is_in_recovery()::text";
         assert_eq!(server.text(fooled).await?, "true", "the trap works");
-        // The daemon's next sessions begin with what was set.
+        // The daemon's next sessions start with the hostile `search_path`.
         server
             .run(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
@@ -429,7 +430,7 @@ fn functions_of_somebody_elses_are_not_asked_who_the_server_is() {
 #[test]
 fn another_minor_version_that_is_installed_waits_for_a_restart() {
     on_every_major(|bin| async move {
-        // The same programs behind links, so that one of them can be replaced.
+        // Symlink the binaries, so that one of them can be replaced.
         let folder = tempfile::tempdir()?;
         std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755))?;
         for program in std::fs::read_dir(&bin)? {
@@ -440,7 +441,7 @@ fn another_minor_version_that_is_installed_waits_for_a_restart() {
         server.bootstrap().await?;
         let waits = || async {
             let found = server.postgres.pending_restart().await?.what;
-            Ok::<_, anyhow::Error>(found.into_iter().find(|it| it.name == SERVER_VERSION))
+            Ok::<_, anyhow::Error>(found.into_iter().find(|pending| pending.name == SERVER_VERSION))
         };
         assert_eq!(waits().await?, None);
         let runs = server.text("SHOW server_version").await?;
@@ -449,7 +450,7 @@ fn another_minor_version_that_is_installed_waits_for_a_restart() {
         std::fs::write(&newer, text)?;
         std::fs::set_permissions(&newer, Permissions::from_mode(0o755))?;
         std::fs::rename(newer, folder.path().join("postgres"))?;
-        let found = waits().await?.context("it waits")?;
+        let found = waits().await?.context("a restart is pending")?;
         assert_eq!((found.from, found.to), (runs, "99.9".to_owned()));
         Ok(())
     });

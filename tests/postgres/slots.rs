@@ -1,4 +1,4 @@
-//! Slots: made, moved along, dropped, on a primary and on a standby.
+//! Tests creating, advancing and dropping replication slots, on a primary and on a standby.
 
 use std::collections::BTreeMap;
 
@@ -84,12 +84,12 @@ fn a_slot_whose_consumer_would_miss_changes_is_dropped_while_it_is_used() {
 #[test]
 fn a_members_slot_that_lost_its_wal_to_the_cap_is_made_anew() {
     on_every_major(|bin| async move {
-        let little = |options: &mut clusterd::postgres::PostgresOptions| {
+        let small_cap = |options: &mut clusterd::postgres::PostgresOptions| {
             for (name, value) in [("max_slot_wal_keep_size", "1MB"), ("wal_keep_size", "0")] {
                 options.parameters.insert(name.into(), value.into());
             }
         };
-        let server = Server::with(&bin, "a", little).await?;
+        let server = Server::with(&bin, "a", small_cap).await?;
         server.bootstrap().await?;
         let slots = [wanted("clusterd_b")];
         server.postgres.apply_slots(&slots).await?;
@@ -104,7 +104,7 @@ fn a_members_slot_that_lost_its_wal_to_the_cap_is_made_anew() {
             server.run("SELECT pg_switch_wal()").await?;
             server.run("CHECKPOINT").await?;
         }
-        // The cap holds: nothing is kept for it any more.
+        // `max_slot_wal_keep_size` has invalidated the slot, so it is recreated.
         server.postgres.apply_slots(&slots).await?;
         assert_eq!(server.text(status).await?, "reserved");
         Ok(())

@@ -1,4 +1,4 @@
-//! Every `PostgresStatus` is really seen.
+//! Tests that every `PostgresStatus` is observed on a real server.
 
 use anyhow::Result;
 use cluster_core::model::RuleId;
@@ -30,7 +30,7 @@ fn every_condition_of_a_server_is_seen() {
         std::fs::remove_file(a.data_dir().join("something"))?;
         assert!(a.postgres.initdb().await? > 0);
         let PostgresStatus::Stopped(stopped) = a.postgres.observe().await else {
-            panic!("it is stopped");
+            panic!("the server is not stopped");
         };
         assert!(stopped.clean && stopped.has_signal);
         let pid = a.postgres.start_standby(&a.inputs()).await?;
@@ -55,7 +55,7 @@ fn every_condition_of_a_server_is_seen() {
             })
             .await;
         stop_everything(pid, Signal::SIGCONT)?;
-        assert!(hung?, "it was a primary");
+        assert!(hung?, "the hung server must be reported as a former primary");
         a.primary().await?;
         a.crash().await?;
         assert!(matches!(
@@ -136,7 +136,7 @@ fn x21_a_fence_set_on_a_standby_holds_the_first_commit_after_its_promotion() {
         a.postgres.wait_answering(crate::place::LIMIT).await?;
         a.wait_end_of_wal().await?;
         a.promote(1, 2).await?;
-        // Our own sessions wait for nobody.
+        // The daemon's own sessions do not wait for standbys.
         a.postgres.create_roles().await?;
         a.postgres.probe_commit(crate::place::LIMIT).await?;
         assert_eq!(a.primary().await?.sync_names, FENCE);
@@ -159,13 +159,13 @@ fn x21_a_fence_set_on_a_standby_holds_the_first_commit_after_its_promotion() {
     });
 }
 
-/// A signal to a process and its children.
+/// Sends a signal to the postmaster and its children.
 fn stop_everything(postmaster: i32, signal: Signal) -> Result<()> {
     let children =
         std::fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children"))?;
     kill(Pid::from_raw(postmaster), signal)?;
     for child in children.split_whitespace() {
-        // One may have ended meanwhile.
+        // A child may have exited meanwhile.
         let _ = kill(Pid::from_raw(child.parse()?), signal);
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Stops that somebody else holds up: they end within their budget, and leave nobody.
+//! Tests that a stop blocked by another process finishes within its time budget and leaves no
+//! process behind.
 
 use std::time::Duration;
 
@@ -11,49 +12,50 @@ use tokio::time::Instant;
 
 use crate::place::{Server, on_every_major};
 
-/// A fast stop that nothing holds up is over by then.
+/// An unblocked fast stop finishes within this time.
 const PATIENT: Duration = Duration::from_secs(3);
-/// What a stop may take in all.
+/// The total time allowed for a stop.
 const BUDGET: Duration = Duration::from_secs(5);
 
-/// A fast stop hangs although the control file says `shut down`; a budgeted one ends.
+/// Asserts that a fast stop hangs although the control file says `shut down`, and that a budgeted
+/// stop finishes.
 async fn is_held_up_and_ends_within_its_budget(server: &Server) -> Result<()> {
     let held_up = server.postgres.stop(StopMode::Fast, PATIENT).await;
     ensure!(
         matches!(held_up, Err(Error::TimedOut { .. })),
-        "nothing held it up, so this shows nothing: {held_up:?}"
+        "test setup failed: the fast stop was not blocked: {held_up:?}"
     );
     let begin = Instant::now();
     let ended = server.postgres.stop_budgeted(BUDGET).await?;
     ensure!(ended == StopMode::Immediate, "{ended:?}");
     let took = begin.elapsed();
-    ensure!(took < BUDGET + Duration::from_secs(2), "it took {took:?}");
-    // It had written its shutdown checkpoint: what came after was a process that did not go.
+    ensure!(took < BUDGET + Duration::from_secs(2), "the stop took {took:?}");
+    // The shutdown checkpoint was written. Only a process that did not exit delayed the stop.
     let PostgresStatus::Stopped(stopped) = server.postgres.observe().await else {
-        anyhow::bail!("it is not stopped");
+        anyhow::bail!("the server is not stopped");
     };
     ensure!(stopped.clean, "{stopped:?}");
     Ok(())
 }
 
-/// A walsender waits until its standby has flushed everything, and without a time limit of its own
-/// it waits for ever.
+/// A walsender waits until its standby has flushed everything, indefinitely if `wal_sender_timeout`
+/// is 0.
 #[test]
 fn x13_a_frozen_standby_does_not_hold_up_a_stop_beyond_its_budget() {
     on_every_major(|bin| async move {
-        let for_ever = |options: &mut clusterd::postgres::PostgresOptions| {
+        let no_timeout = |options: &mut clusterd::postgres::PostgresOptions| {
             let conninfo = &mut options.replication_tls.more;
             conninfo.insert("options".into(), "-c wal_sender_timeout=0".into());
         };
         let a = Server::new(&bin, "a").await?;
-        let b = Server::with(&bin, "b", for_ever).await?;
+        let b = Server::with(&bin, "b", no_timeout).await?;
         a.bootstrap().await?;
         b.follow_by_clone(&a, 1).await?;
         let receiver = b
             .wait_status("a receiver", |status| match status {
-                // One that only begins may give way to another.
+                // A receiver that is still starting may be replaced by another.
                 PostgresStatus::Standby(standby) => {
-                    standby.receiver.clone().filter(|it| it.is_streaming)
+                    standby.receiver.clone().filter(|receiver| receiver.is_streaming)
                 }
                 _ => None,
             })
@@ -67,7 +69,7 @@ fn x13_a_frozen_standby_does_not_hold_up_a_stop_beyond_its_budget() {
     });
 }
 
-/// The archiver finishes the segment at hand before it goes.
+/// The archiver finishes its current segment before it exits.
 #[test]
 fn x14_an_archive_command_that_hangs_does_not_hold_up_a_stop_beyond_its_budget() {
     on_every_major(|bin| async move {
@@ -86,19 +88,19 @@ fn x14_an_archive_command_that_hangs_does_not_hold_up_a_stop_beyond_its_budget()
                 .flatten()
                 .filter(|process| {
                     let arguments = std::fs::read(process.path().join("cmdline"));
-                    let place = std::fs::read_link(process.path().join("cwd"));
-                    arguments.is_ok_and(|it| it.starts_with(b"sleep\x001000"))
-                        && place.is_ok_and(|it| it == a.data_dir())
+                    let cwd = std::fs::read_link(process.path().join("cwd"));
+                    arguments.is_ok_and(|cmdline| cmdline.starts_with(b"sleep\x001000"))
+                        && cwd.is_ok_and(|dir| dir == a.data_dir())
                 })
                 .count()
         };
         let begin = Instant::now();
         while hanging() == 0 {
-            ensure!(begin.elapsed() < crate::place::LIMIT, "nothing is archived");
+            ensure!(begin.elapsed() < crate::place::LIMIT, "archive_command never started");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         is_held_up_and_ends_within_its_budget(&a).await?;
-        ensure!(hanging() == 0, "the command is left");
+        ensure!(hanging() == 0, "archive_command is still running");
         Ok(())
     });
 }

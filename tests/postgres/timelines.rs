@@ -1,4 +1,5 @@
-//! Timelines: exactly the number asked for, no left-over, no two histories under one number.
+//! Tests timeline allocation: a promotion uses exactly the requested number, leaves no stale
+//! history file, and never reuses a number.
 
 use cluster_core::model::TimelineId;
 use clusterd::postgres::{ConfigInputs, Error, StopMode};
@@ -26,12 +27,12 @@ fn x20_a_promotion_takes_exactly_the_number_it_is_given() {
         let expected: Vec<String> = (2..=7)
             .map(|number| format!("{number:08X}.history"))
             .collect();
-        assert_eq!(histories, expected, "a follower asks for each of them");
+        assert_eq!(histories, expected, "a standby requests each of these history files");
         let text = std::fs::read_to_string(a.data_dir().join("pg_wal/00000007.history"))?;
         assert_eq!(
             text.trim().lines().count(),
             1,
-            "its own history is clean: {text}"
+            "the new history must have exactly one entry: {text}"
         );
         a.run("CREATE TABLE t (i int)").await?;
         a.crash().await?;
@@ -42,8 +43,8 @@ fn x20_a_promotion_takes_exactly_the_number_it_is_given() {
     });
 }
 
-/// It follows over such numbers, and had confirmed what it would have forgotten: PostgreSQL looks for newer timelines only as far as their
-/// numbers go on without a gap.
+/// A standby that followed across unused timeline numbers must not lose acknowledged WAL in a
+/// crash. PostgreSQL searches for newer timelines only up to the first gap in their numbers.
 #[test]
 fn a_standby_that_crashes_after_numbers_nobody_used_still_has_what_it_received() {
     on_every_major(|bin| async move {
@@ -60,7 +61,7 @@ fn a_standby_that_crashes_after_numbers_nobody_used_still_has_what_it_received()
         b.postgres.attach(a.upstream(&b, 2)).await?;
         let begin = tokio::time::Instant::now();
         while b.number("SELECT count(*) FROM later").await.ok() != Some(1) {
-            anyhow::ensure!(begin.elapsed() < LIMIT, "it does not follow");
+            anyhow::ensure!(begin.elapsed() < LIMIT, "the standby does not follow");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
         let had = b.standby().await?.end_of_wal();
@@ -68,7 +69,7 @@ fn a_standby_that_crashes_after_numbers_nobody_used_still_has_what_it_received()
         b.start().await?;
         b.wait_end_of_wal().await?;
         let has = b.standby().await?.end_of_wal();
-        anyhow::ensure!(has >= had, "its WAL ends at {has}, and was at {had}");
+        anyhow::ensure!(has >= had, "the WAL ends at {has}, but ended at {had} before the crash");
         Ok(())
     });
 }
@@ -111,8 +112,8 @@ fn a_number_that_is_taken_or_lies_behind_is_refused_before_anything_happens() {
     });
 }
 
-/// Without allocation both would have become timeline 3 with different rows (X15), and would have
-/// streamed from one another as if they were one (X16).
+/// Without allocation, both would become timeline 3 with different rows, and would stream from each
+/// other as if they shared one history.
 #[test]
 fn x15_x16_two_standbys_of_one_primary_promoted_one_after_the_other_are_told_apart() {
     on_every_major(|bin| async move {
@@ -125,7 +126,7 @@ fn x15_x16_two_standbys_of_one_primary_promoted_one_after_the_other_are_told_apa
         b.postgres.detach(LIMIT).await?;
         b.wait_end_of_wal().await?;
         assert!(b.standby().await?.end_of_wal() >= end);
-        // A is promoted again, alone; then B, which has seen nothing of that.
+        // A is promoted again on its own. Then B is promoted, unaware of that.
         a.start().await?;
         a.wait_end_of_wal().await?;
         a.promote(2, 3).await?;
@@ -168,7 +169,7 @@ fn x15_x16_two_standbys_of_one_primary_promoted_one_after_the_other_are_told_apa
     });
 }
 
-/// X17: PostgreSQL removes the signal before the end of recovery is durable; a crash in between
+/// PostgreSQL removes `standby.signal` before the end of recovery is durable. A crash in between
 /// leaves a directory that would start as a primary on its old timeline.
 #[test]
 fn x17_a_signal_that_an_interrupted_promotion_removed_is_put_back_before_the_start() {
@@ -192,8 +193,8 @@ fn x17_a_signal_that_an_interrupted_promotion_removed_is_put_back_before_the_sta
     });
 }
 
-/// Two promotions in a row, on a server that wrote little: the segment that holds the first fork is
-/// renamed by the second, and a standby that was away for both asks for it by its name.
+/// Two promotions in a row within one segment: the second renames the segment that holds the first
+/// fork, and a standby that missed both requests it under its old name.
 #[test]
 fn a_standby_that_missed_two_promotions_within_one_segment_still_follows() {
     on_every_major(|bin| async move {
@@ -211,13 +212,13 @@ fn a_standby_that_missed_two_promotions_within_one_segment_still_follows() {
         }
         let segment = a.postgres.control_data().await?.wal_segment_bytes;
         let (first, second) = (forks[0].0 / segment, forks[1].0 / segment);
-        assert_eq!(first, second, "two segments: this shows nothing");
+        assert_eq!(first, second, "test setup failed: the forks are in different segments");
         let names = a.data_dir().join("pg_wal").read_dir()?.flatten();
         let mut names = names.filter_map(|entry| entry.file_name().into_string().ok());
         let is_renamed = |name: String| name.starts_with("00000003") && name.ends_with(".partial");
         assert!(
             names.any(is_renamed),
-            "nothing was renamed: this shows nothing"
+            "test setup failed: no segment was renamed"
         );
         a.postgres.keep_parent(TimelineId(4)).await?;
         b.postgres.attach(a.upstream(&b, 3)).await?;

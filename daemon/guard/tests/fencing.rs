@@ -1,5 +1,5 @@
-//! The dead-man's switch against real PostgreSQL: nobody is left after the deadline, whoever died.
-//! Each case runs with a control group and without.
+//! Tests fencing against real PostgreSQL: no process survives the deadline, whichever component
+//! died. Each case runs with and without a cgroup.
 #![allow(missing_docs)]
 
 mod support;
@@ -14,7 +14,8 @@ use clusterd_guard::processes::has_ended;
 use clusterd_guard::protocol::{Event, Exit, Granted, RefusalCode, Request, StopMode};
 use support::*;
 
-/// Generous against the 15 s an orphan commits for, tight against "not killed at all".
+/// Upper bound on the kill latency: generous, but far below the 15 s for which an orphaned backend
+/// keeps committing.
 const KILL_BOUND: Duration = Duration::from_millis(1500);
 
 fn refused(result: Result<impl std::fmt::Debug, Error>) -> RefusalCode {
@@ -34,12 +35,12 @@ fn a_crashed_postmaster_leaves_no_computing_orphan(cgroup: &'static str) {
     let armed = connection
         .arm(arm(started.set_id, 4, Duration::from_secs(25)))
         .expect("armed");
-    // Left alone, the backend would compute and commit for as long as its procedure lasts.
+    // Unless killed, the backend would keep committing until its procedure ends.
     connection.call(Request::Subscribe).expect("subscribed");
     send(started.postmaster.pid, "KILL");
     let exited = connection.next_event(LIMIT).expect("an event");
     assert!(
-        matches!(exited, Event::PostmasterExited(it) if it.exit == Exit::Signal(9)),
+        matches!(exited, Event::PostmasterExited(postmaster) if postmaster.exit == Exit::Signal(9)),
         "{exited:?}"
     );
     wait_until("the set is empty", || match connection.next_event(LIMIT) {
@@ -48,7 +49,7 @@ fn a_crashed_postmaster_leaves_no_computing_orphan(cgroup: &'static str) {
     });
     assert!(
         clock::boottime_ns() < armed.kill_at_ns,
-        "it did not wait for the deadline"
+        "the guard must not wait for the deadline"
     );
     assert!(!is_alive(backend), "the computing backend is gone");
     assert_eq!(processes_in(&data), Vec::<i32>::new());
@@ -83,7 +84,7 @@ fn at_the_deadline_everything_is_killed_and_the_epoch_is_burnt(cgroup: &'static 
         refused(connection.arm(arm(started.set_id, 8, LIMIT))),
         RefusalCode::WrongEpoch
     );
-    // Only forwards: the guard answers what is in force.
+    // The deadline only moves forward. The guard replies with the one in force.
     let early = arm(started.set_id, 7, Duration::from_millis(200));
     let in_force = connection.arm(early).expect("answered");
     assert!(
@@ -102,7 +103,7 @@ fn at_the_deadline_everything_is_killed_and_the_epoch_is_burnt(cgroup: &'static 
     assert!(report.verified && report.killed >= 3, "{report:?}");
     assert!(
         report.begin_ns >= in_force.kill_at_ns,
-        "not before the deadline: {report:?}"
+        "killed before the deadline: {report:?}"
     );
     let late = Duration::from_nanos(report.end_ns - in_force.kill_at_ns);
     assert!(late < KILL_BOUND, "verified {late:?} after the deadline");
@@ -115,7 +116,7 @@ fn at_the_deadline_everything_is_killed_and_the_epoch_is_burnt(cgroup: &'static 
     );
     assert_eq!(processes_in(&data), Vec::<i32>::new());
     client.wait().expect("psql ends");
-    // The epoch is over for every later set; a newer one is not.
+    // The epoch is unusable for every later process set, but a newer epoch is accepted.
     let again = start_standby(&mut connection, &data, &scratch);
     assert!(again.set_id > started.set_id);
     for epoch in [6, 7] {
@@ -139,7 +140,7 @@ fn at_the_deadline_everything_is_killed_and_the_epoch_is_burnt_without_a_cgroup(
     at_the_deadline_everything_is_killed_and_the_epoch_is_burnt("none");
 }
 
-/// Not a test: the process of `a_dead_or_frozen_client_changes_nothing`.
+/// Not a test: the child process of `a_dead_or_frozen_client_changes_nothing`.
 #[test]
 #[ignore = "run by another test as a process of its own"]
 fn client_process() {
@@ -154,8 +155,8 @@ fn client_process() {
     let armed = connection
         .arm(arm(started.set_id, 1, Duration::from_secs(21)))
         .expect("armed");
-    fs::write(scratch.path("armed.new"), armed.kill_at_ns.to_string()).expect("the answer");
-    fs::rename(scratch.path("armed.new"), scratch.path("armed")).expect("the answer");
+    fs::write(scratch.path("armed.new"), armed.kill_at_ns.to_string()).expect("the deadline is written");
+    fs::rename(scratch.path("armed.new"), scratch.path("armed")).expect("the file is renamed");
     loop {
         std::thread::park();
     }
@@ -173,14 +174,14 @@ fn a_dead_or_frozen_client_changes_nothing(cgroup: &'static str, signal: &str) {
         .spawn()
         .expect("the client starts");
     let kill_at_ns: u64 = wait_until("the client has armed", || {
-        let text = fs::read_to_string(scratch.path("armed")).map_err(|it| it.to_string())?;
+        let text = fs::read_to_string(scratch.path("armed")).map_err(|error| error.to_string())?;
         text.parse().map_err(|_| text)
     });
     send(i32::try_from(client.id()).expect("a pid fits"), signal);
-    // It serves on until the deadline, and nobody is left after it.
+    // PostgreSQL keeps serving until the deadline, and no process survives it.
     try_sql(&scratch.0, "create table still_here()").expect("a write before the deadline");
     assert!(clock::boottime_ns() < kill_at_ns);
-    // Nobody talks to the guard meanwhile: its own timer must wake it.
+    // Send no requests meanwhile, so that only the guard's own timer can wake it.
     wait_until("PostgreSQL is gone", || match processes_in(&data) {
         list if list.is_empty() => Ok(()),
         list => Err(format!("{list:?}")),
@@ -256,7 +257,7 @@ fn a_new_guard_kills_left_overs_before_it_says_empty(cgroup: &'static str) {
     let mut connection = guard.connect();
     let started = start_primary(&mut connection, &data, &scratch, 1, LIMIT);
     let (mut client, backend) = start_orphan_maker(&scratch.0);
-    // A frozen postmaster and a frozen computing backend do not hear the parent-death signal.
+    // A stopped postmaster and a stopped backend do not react to the parent-death signal.
     send(started.postmaster.pid, "STOP");
     send(backend, "STOP");
     guard.kill();
@@ -293,7 +294,8 @@ fn an_ordered_kill_is_verified_and_may_be_repeated() {
         start_primary(&mut connection, &data, &scratch, 3, LIMIT);
         let report = connection.kill("the test").expect("killed");
         assert!(report.verified && report.killed >= 3, "{report:?}");
-        // Told when nobody can run a program any more; the kernel may still take their memory apart.
+        // The guard replies once no process can run any more. The kernel may still be freeing their
+        // memory.
         assert!(processes_in(&data).into_iter().all(has_ended));
         wait_until("the set is empty", || {
             let status = connection.status().map_err(|error| format!("{error:?}"))?;

@@ -1,5 +1,5 @@
-//! Hazards of the kernel and of PostgreSQL's own ways of ending, which the guard must not inherit.
-//! What went wrong elsewhere is in `docs/internals/hazards.md`, by the code in each name.
+//! Tests that the guard avoids known hazards of the kernel and of PostgreSQL's shutdown. The prefix
+//! of each test name is its code in `docs/internals/hazards.md`.
 #![allow(missing_docs)]
 
 mod support;
@@ -12,10 +12,10 @@ use clusterd_guard::clock;
 use clusterd_guard::protocol::{Answer, Request, StopMode};
 use support::*;
 
-/// PostgreSQL's postmaster gives its children so long after an immediate stop.
+/// How long the postmaster waits for its children after an immediate stop.
 const POSTMASTER_PATIENCE: Duration = Duration::from_secs(5);
 
-/// An immediate stop waits 5 s for a backend that does not hear it; the deadline does not.
+/// An immediate stop waits 5 s for an unresponsive backend. The deadline does not.
 fn a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline(cgroup: &'static str) {
     let scratch = Scratch::new();
     let data = scratch.data("data");
@@ -32,7 +32,7 @@ fn a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline(cgroup: &'stat
         .arm(arm(started.set_id, 2, lease))
         .expect("armed");
     send(backend, "STOP");
-    // Late enough that only the deadline can end it in time.
+    // Request the stop so late that only the deadline can finish it in time.
     let left = Duration::from_secs(2);
     wait_until("the deadline is near", || {
         let now = clock::boottime_ns();
@@ -48,7 +48,7 @@ fn a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline(cgroup: &'stat
     };
     let asked = clock::boottime();
     connection.call(stop).expect("stop");
-    let status = wait_until("nobody is left", || {
+    let status = wait_until("the set is empty", || {
         let status = connection.status().map_err(|error| format!("{error:?}"))?;
         if status.empty {
             Ok(status)
@@ -59,9 +59,9 @@ fn a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline(cgroup: &'stat
     let took = clock::boottime() - asked;
     assert!(
         took < POSTMASTER_PATIENCE,
-        "the postmaster's pace: {took:?}"
+        "as slow as the postmaster's own timeout: {took:?}"
     );
-    let report = status.last_kill.expect("the deadline killed");
+    let report = status.last_kill.expect("a kill report");
     assert!(
         report.reason == "deadline" && report.verified && report.begin_ns >= armed.kill_at_ns,
         "the frozen backend did not hold the stop up: {report:?}"
@@ -81,8 +81,8 @@ fn x12_a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline_without_a_
     a_frozen_backend_delays_an_immediate_stop_and_not_the_deadline("none");
 }
 
-/// The parent-death signal is tied to the thread that forked: a parent with threads that come and
-/// go would kill PostgreSQL. Whatever the guard is asked, by however many, it stays one thread.
+/// The parent-death signal is tied to the thread that forked, so a thread that exits would kill
+/// PostgreSQL. The guard must stay single-threaded, whatever requests and clients it serves.
 #[test]
 fn x25_the_guard_stays_one_thread_and_postgres_outlives_whoever_asked_for_it() {
     for cgroup in ["auto", "none"] {
@@ -94,24 +94,24 @@ fn x25_the_guard_stays_one_thread_and_postgres_outlives_whoever_asked_for_it() {
                 .expect("the guard lives")
                 .count()
         };
-        // The one that asked for the start is gone before anything else happens.
+        // The client that requested the start disconnects first.
         let started = std::thread::scope(|scope| {
-            let asker = scope.spawn(|| start_standby(&mut guard.connect(), &data, &scratch));
-            asker.join().expect("started")
+            let client = scope.spawn(|| start_standby(&mut guard.connect(), &data, &scratch));
+            client.join().expect("started")
         });
         let parent = fs::read_to_string(format!("/proc/{}/stat", started.postmaster.pid))
             .expect("the postmaster lives");
         let parent = parent
             .rsplit_once(')')
             .and_then(|(_, rest)| rest.split_whitespace().nth(1)?.parse::<i32>().ok());
-        assert_eq!(parent, Some(guard.pid()), "the guard itself forked it");
+        assert_eq!(parent, Some(guard.pid()), "the guard itself must be the parent");
         for round in 0..20 {
             std::thread::scope(|scope| {
                 scope.spawn(|| {
                     let mut connection = guard.connect();
                     connection.call(Request::Subscribe).expect("subscribed");
-                    let order = tool(Path::new("/bin/true"), &[], &scratch.path("tool.log"));
-                    match connection.call(Request::RunTool(order)) {
+                    let request = tool(Path::new("/bin/true"), &[], &scratch.path("tool.log"));
+                    match connection.call(Request::RunTool(request)) {
                         Ok(Answer::ToolStarted { .. }) => {}
                         other => panic!("{other:?}"),
                     }
@@ -120,6 +120,6 @@ fn x25_the_guard_stays_one_thread_and_postgres_outlives_whoever_asked_for_it() {
             assert_eq!(threads(), 1, "after round {round}");
         }
         assert!(is_alive(started.postmaster.pid));
-        try_sql(&scratch.0, "select 1").expect("it still answers");
+        try_sql(&scratch.0, "select 1").expect("PostgreSQL still answers");
     }
 }

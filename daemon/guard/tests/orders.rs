@@ -1,4 +1,4 @@
-//! What the guard refuses, whom it serves, and what its children inherit.
+//! Tests which requests the guard refuses, which clients it serves, and what its children inherit.
 #![allow(missing_docs)]
 
 mod support;
@@ -35,15 +35,15 @@ fn a_start_is_refused_unless_it_is_a_standby_of_this_directory_in_an_empty_set()
         let other = scratch.data("other");
         let guard = TestGuard::start(&scratch, &data, cgroup);
         let mut connection = guard.connect();
-        let order = start_order(&data, &scratch.0);
-        let mut start = |order| refused(connection.call(Request::StartPostmaster(order)));
-        assert_eq!(start(order.clone()), RefusalCode::NoStandbySignal);
+        let request = start_order(&data, &scratch.0);
+        let mut start = |request| refused(connection.call(Request::StartPostmaster(request)));
+        assert_eq!(start(request.clone()), RefusalCode::NoStandbySignal);
         put_standby_signal(&data);
         put_standby_signal(&other);
-        let mut wrong = order.clone();
+        let mut wrong = request.clone();
         wrong.data_dir_ino += 1;
         assert_eq!(start(wrong), RefusalCode::WrongDataDirectory);
-        let mut wrong = order.clone();
+        let mut wrong = request.clone();
         wrong.data_dir_dev += 1;
         assert_eq!(start(wrong), RefusalCode::WrongDataDirectory);
         assert_eq!(
@@ -56,7 +56,7 @@ fn a_start_is_refused_unless_it_is_a_standby_of_this_directory_in_an_empty_set()
             "nothing was started"
         );
         let started = start_standby(&mut connection, &data, &scratch);
-        let again = refused(connection.call(Request::StartPostmaster(order.clone())));
+        let again = refused(connection.call(Request::StartPostmaster(request.clone())));
         assert_eq!(again, RefusalCode::SetNotEmpty);
         stop_postgres(&mut connection, started.set_id);
         start_standby(&mut connection, &data, &scratch);
@@ -70,12 +70,12 @@ fn a_program_that_cannot_be_executed_is_an_exit_and_a_line_in_the_output() {
     let guard = TestGuard::start(&scratch, &data, "auto");
     let mut connection = guard.connect();
     put_standby_signal(&data);
-    let mut order = start_order(&data, &scratch.0);
-    order.program = "/no/such/postgres".into();
+    let mut request = start_order(&data, &scratch.0);
+    request.program = "/no/such/postgres".into();
     connection
-        .call(Request::StartPostmaster(order))
+        .call(Request::StartPostmaster(request))
         .expect("forked");
-    let status = wait_until("it ended", || {
+    let status = wait_until("the process exits", || {
         let status = connection.status().map_err(|error| format!("{error:?}"))?;
         if status.empty {
             Ok(status)
@@ -91,7 +91,7 @@ fn a_program_that_cannot_be_executed_is_an_exit_and_a_line_in_the_output() {
     );
 }
 
-/// A foreign PostgreSQL: started by nobody we know, in `data`.
+/// Starts a PostgreSQL server in `data` without the guard.
 fn start_foreign(data: &Path, socket_dir: &Path, name: &str) -> i32 {
     let log = socket_dir.join(format!("{name}.log"));
     run(Command::new("setpriv")
@@ -131,7 +131,7 @@ fn foreign_processes_of_our_directory_are_seen_and_only_they_are_touched(cgroup:
     let mut connection = guard.connect();
     assert!(
         connection.status().expect("status").empty,
-        "another directory is nothing to us"
+        "a server of another directory must be ignored"
     );
     let foreign = start_foreign(&data, &scratch.0, "foreign");
     let status = connection.status().expect("status");
@@ -141,8 +141,8 @@ fn foreign_processes_of_our_directory_are_seen_and_only_they_are_touched(cgroup:
     );
     assert!(!status.empty && status.processes == 0, "{status:?}");
     put_standby_signal(&data);
-    let order = start_order(&data, &scratch.0);
-    let refusal = refused(connection.call(Request::StartPostmaster(order)));
+    let request = start_order(&data, &scratch.0);
+    let refusal = refused(connection.call(Request::StartPostmaster(request)));
     assert_eq!(refusal, RefusalCode::SetNotEmpty);
     match connection.call(Request::KillForeign) {
         Ok(Answer::Killed(report)) => assert!(report.verified && report.killed >= 3, "{report:?}"),
@@ -150,7 +150,7 @@ fn foreign_processes_of_our_directory_are_seen_and_only_they_are_touched(cgroup:
     }
     assert!(!is_alive(foreign));
     assert!(connection.status().expect("status").empty);
-    // Our own one is not foreign, and killing foreign ones does not touch it or its deadline.
+    // The guard's own server is not foreign: `KillForeign` affects neither it nor its deadline.
     let started = start_standby(&mut connection, &data, &scratch);
     let armed = connection
         .arm(arm(started.set_id, 1, Duration::from_secs(8)))
@@ -165,7 +165,7 @@ fn foreign_processes_of_our_directory_are_seen_and_only_they_are_touched(cgroup:
         status.foreign.is_empty() && !status.empty && status.processes >= 3,
         "{status:?}"
     );
-    // Nobody talks to the guard meanwhile: its own timer must still wake it.
+    // Send no requests meanwhile, so that only the guard's own timer can wake it.
     wait_until("PostgreSQL is gone", || match processes_in(&data) {
         list if list.is_empty() => Ok(()),
         list => Err(format!("{list:?}")),
@@ -188,7 +188,7 @@ fn foreign_processes_of_our_directory_are_seen_and_only_they_are_touched(cgroup:
     );
     assert!(try_sql(&elsewhere.0, "select 1").is_ok());
     send(other, "QUIT");
-    wait_until("the other one ends", || {
+    wait_until("the other server exits", || {
         if is_alive(other) {
             Err("alive".to_owned())
         } else {
@@ -211,7 +211,7 @@ fn descriptors(pid: i32) -> BTreeMap<i32, String> {
     descriptors_if_alive(pid).expect("the process lives")
 }
 
-/// None: it ended meanwhile.
+/// Returns `None` if the process has exited.
 fn descriptors_if_alive(pid: i32) -> Option<BTreeMap<i32, String>> {
     let list = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
     let named = list.flatten().filter_map(|entry| {
@@ -226,19 +226,19 @@ fn descriptors_if_alive(pid: i32) -> Option<BTreeMap<i32, String>> {
 fn children_inherit_nothing_but_null_and_the_output_file() {
     let scratch = Scratch::new();
     let data = scratch.data("data");
-    // A descriptor that the guard's starter leaks on purpose.
+    // A file for a descriptor that the guard's parent leaks on purpose.
     let leaked = scratch.path("leaked");
     fs::write(&leaked, "").expect("a file");
     let guard = TestGuard::start(&scratch, &data, "auto");
     let mut connection = guard.connect();
     let output = scratch.path("tool.log");
-    let order = tool(Path::new("/bin/sleep"), &["60"], &output);
-    let (id, pid) = match connection.call(Request::RunTool(order)) {
+    let request = tool(Path::new("/bin/sleep"), &["60"], &output);
+    let (id, pid) = match connection.call(Request::RunTool(request)) {
         Ok(Answer::ToolStarted { id, pid }) => (id, pid),
         other => panic!("{other:?}"),
     };
-    wait_until("the tool runs its program", || {
-        match fs::read_link(format!("/proc/{pid}/exe")).map_err(|it| it.to_string())? {
+    wait_until("the tool has called exec", || {
+        match fs::read_link(format!("/proc/{pid}/exe")).map_err(|error| error.to_string())? {
             path if path.ends_with("sleep") || path.ends_with("coreutils") => Ok(()),
             path => Err(path.display().to_string()),
         }
@@ -249,9 +249,9 @@ fn children_inherit_nothing_but_null_and_the_output_file() {
         (2, output.display().to_string()),
     ]);
     assert_eq!(descriptors(pid), expected);
-    let facts = fs::metadata(&output).expect("the output");
+    let metadata = fs::metadata(&output).expect("the output");
     assert_eq!(
-        facts.uid(),
+        metadata.uid(),
         account().uid.as_raw(),
         "the output belongs to the user"
     );
@@ -262,7 +262,7 @@ fn children_inherit_nothing_but_null_and_the_output_file() {
             .find_map(|line| line.strip_prefix(name))
             .expect("the line");
         let signals = u64::from_str_radix(line, 16).expect("a mask");
-        // From 32 up they are the C library's own.
+        // Signals from 32 up are reserved by the C library.
         assert_eq!(signals & 0x7fff_ffff, 0, "{name}{line}");
     }
     assert_eq!(
@@ -280,11 +280,11 @@ fn children_inherit_nothing_but_null_and_the_output_file() {
     let started = start_standby(&mut connection, &data, &scratch);
     let guards = descriptors(guard.pid());
     assert!(
-        guards.values().any(|it| it.starts_with("socket:")),
+        guards.values().any(|target| target.starts_with("socket:")),
         "{guards:?}"
     );
     assert!(!descriptors(started.postmaster.pid).is_empty());
-    // PostgreSQL has children that live for a moment only.
+    // Some children of the postmaster are short-lived.
     for (pid, held) in processes_in(&data)
         .into_iter()
         .filter_map(|pid| Some((pid, descriptors_if_alive(pid)?)))
@@ -293,7 +293,7 @@ fn children_inherit_nothing_but_null_and_the_output_file() {
             assert!(
                 !guards
                     .values()
-                    .any(|it| *it == name && name.starts_with("socket:"))
+                    .any(|target| *target == name && name.starts_with("socket:"))
             );
             assert!(!name.contains("guard."), "{pid} holds {name}");
             assert!(!name.contains("cgroup"), "{pid} holds {name}");
@@ -314,7 +314,7 @@ fn children_inherit_nothing_but_null_and_the_output_file() {
     assert_eq!(fields[38], "0", "policy SCHED_OTHER: {scheduling}");
 }
 
-/// A guard whose test failed is not left behind.
+/// Terminates the guard if the test fails.
 struct EndOnPanic(i32);
 
 impl Drop for EndOnPanic {
@@ -346,14 +346,14 @@ fn the_guard_closes_what_its_starter_leaked() {
         .expect("sh");
     let pid = i32::try_from(child.id()).expect("a pid");
     let _end = EndOnPanic(pid);
-    wait_until("it serves", || {
+    wait_until("the guard listens", || {
         let socket = scratch.path("guard.sock");
         GuardConnection::connect(&socket, LIMIT)
             .map(drop)
             .map_err(|error| format!("{error:?}"))
     });
     assert!(leaked.exists());
-    assert!(!descriptors(pid).values().any(|it| it.contains("leaked")));
+    assert!(!descriptors(pid).values().any(|target| target.contains("leaked")));
     for signal in ["HUP", "INT"] {
         send(pid, signal);
     }
@@ -369,7 +369,7 @@ fn the_guard_closes_what_its_starter_leaked() {
     assert_eq!(child.wait().expect("our child").code(), Some(0));
     assert!(!scratch.path("guard.sock").exists());
     if let Some(path) = hello.cgroup_path {
-        assert!(!path.exists(), "its control group is removed");
+        assert!(!path.exists(), "the cgroup must be removed");
     }
 }
 
@@ -383,8 +383,8 @@ fn sigterm_stops_postgres_before_the_guard_ends() {
         start_primary(&mut connection, &data, &scratch, 1, LIMIT);
         let (mut client, backend) = start_orphan_maker(&scratch.0);
         send(backend, "STOP");
-        let order = tool(Path::new("/bin/sleep"), &["60"], &scratch.path("tool.log"));
-        let pid = match connection.call(Request::RunTool(order)) {
+        let request = tool(Path::new("/bin/sleep"), &["60"], &scratch.path("tool.log"));
+        let pid = match connection.call(Request::RunTool(request)) {
             Ok(Answer::ToolStarted { pid, .. }) => pid,
             other => panic!("{other:?}"),
         };
@@ -410,13 +410,13 @@ fn tools_run_as_the_user_and_are_reported() {
         let guard = TestGuard::start(&scratch, &data, cgroup);
         let mut connection = guard.connect();
         let text = data.display().to_string();
-        let order = tool(
+        let request = tool(
             &bin("initdb"),
             &["-N", "-D", &text],
             &scratch.path("initdb.log"),
         );
-        let run = |connection: &mut GuardConnection, order| match connection
-            .call(Request::RunTool(order))
+        let run = |connection: &mut GuardConnection, request| match connection
+            .call(Request::RunTool(request))
         {
             Ok(Answer::ToolStarted { id, pid }) => (id, pid),
             other => panic!("{other:?}"),
@@ -426,11 +426,11 @@ fn tools_run_as_the_user_and_are_reported() {
                 let status = connection.status().map_err(|error| format!("{error:?}"))?;
                 let tool = status.tools.iter().find(|tool| tool.id == id).cloned();
                 tool.as_ref()
-                    .and_then(|it| it.ended)
+                    .and_then(|state| state.ended)
                     .ok_or_else(|| format!("{tool:?}"))
             })
         };
-        let (id, _) = run(&mut connection, order);
+        let (id, _) = run(&mut connection, request);
         let refusal = refused(connection.call(Request::AcknowledgeTool { id }));
         assert_eq!(refusal, RefusalCode::ToolRuns);
         assert_eq!(end_of(&mut connection, id).exit, Exit::Code(0));
@@ -442,7 +442,7 @@ fn tools_run_as_the_user_and_are_reported() {
             .call(Request::AcknowledgeTool { id })
             .expect("acknowledged");
         assert!(connection.status().expect("status").tools.is_empty());
-        // A tool that is killed takes its children with it.
+        // Killing a tool also kills its children.
         let script = "sleep 61 & echo $! > \"$0\"; wait";
         let file = scratch.path(&format!("child-{cgroup}"));
         let name = file.display().to_string();
@@ -493,7 +493,7 @@ fn tools_run_as_the_user_and_are_reported() {
 fn a_line_that_is_no_request_is_answered_and_the_connection_kept() {
     let scratch = Scratch::new();
     let guard = TestGuard::start(&scratch, &scratch.path("data"), "none");
-    let mut stream = UnixStream::connect(&guard.socket).expect("it listens");
+    let mut stream = UnixStream::connect(&guard.socket).expect("the guard listens");
     stream.set_read_timeout(Some(LIMIT)).expect("a limit");
     let mut answers = BufReader::new(stream.try_clone().expect("a clone"));
     let mut ask = |text: &[u8]| {
@@ -511,14 +511,14 @@ fn a_line_that_is_no_request_is_answered_and_the_connection_kept() {
     };
     assert_eq!(ask(b"no request\n"), (None, RefusalCode::Malformed));
     let unknown = b"{\"id\":1,\"request\":\"status\",\"extra\":1}\n";
-    // A daemon that is newer waits for no answer in vain.
+    // The refusal carries the request id, so that a newer daemon does not wait forever.
     assert_eq!(ask(unknown), (Some(1), RefusalCode::Malformed));
     let mut long = vec![b'x'; 3 * LINE_LIMIT];
     long.push(b'\n');
     assert_eq!(ask(&long), (None, RefusalCode::Malformed));
     let version = b"{\"id\":5,\"request\":{\"hello\":{\"version\":99}}}\n";
     assert_eq!(ask(version), (Some(5), RefusalCode::WrongVersion));
-    // Any code but a refusal: it was carried out.
+    // `ask` returns `Killing` as a placeholder for success.
     assert_eq!(
         ask(b"{\"id\":6,\"request\":\"status\"}\n"),
         (Some(6), RefusalCode::Killing)
@@ -529,10 +529,10 @@ fn a_line_that_is_no_request_is_answered_and_the_connection_kept() {
 fn only_root_and_the_user_may_use_the_socket() {
     let scratch = Scratch::new();
     let guard = TestGuard::start(&scratch, &scratch.path("data"), "none");
-    let facts = fs::metadata(&guard.socket).expect("the socket");
-    assert_eq!(facts.mode() & 0o777, 0o600);
-    assert_eq!(facts.uid(), account().uid.as_raw());
-    // With the file's own protection out of the way the guard still looks at who connects.
+    let metadata = fs::metadata(&guard.socket).expect("the socket");
+    assert_eq!(metadata.mode() & 0o777, 0o600);
+    assert_eq!(metadata.uid(), account().uid.as_raw());
+    // Even without restrictive file permissions, the guard checks the peer's credentials.
     run(Command::new("chmod").arg("666").arg(&guard.socket));
     let asked_as = |user: &str| {
         let output = Command::new("setpriv")
@@ -546,14 +546,14 @@ fn only_root_and_the_user_may_use_the_socket() {
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let (allowed, other) = (asked_as("postgres"), asked_as("nobody"));
-    assert!(allowed.contains("it answered"), "{allowed}");
+    assert!(allowed.contains("request answered"), "{allowed}");
     assert!(
-        other.contains("it refused") && !other.contains("it answered"),
+        other.contains("request refused") && !other.contains("request answered"),
         "{other}"
     );
 }
 
-/// Not a test: a process of `only_root_and_the_user_may_use_the_socket`.
+/// Not a test: the child process of `only_root_and_the_user_may_use_the_socket`.
 #[test]
 #[ignore = "run by another test as a process of its own"]
 fn asking_process() {
@@ -562,8 +562,8 @@ fn asking_process() {
     };
     let mut connection = GuardConnection::connect(Path::new(&socket), LIMIT).expect("connected");
     match connection.status() {
-        Ok(_) => println!("it answered"),
-        Err(Error::Talk(_)) => println!("it refused"),
+        Ok(_) => println!("request answered"),
+        Err(Error::Talk(_)) => println!("request refused"),
         Err(error) => println!("{error:?}"),
     }
 }
@@ -582,12 +582,12 @@ fn there_is_one_guard_for_a_socket_and_one_for_a_directory() {
             .arg("--socket")
             .arg(socket)
             .output()
-            .expect("it runs");
+            .expect("the guard runs");
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let text = second(&guard.socket);
-    assert!(text.contains("another guard serves"), "{text}");
+    assert!(text.contains("another guard is listening on"), "{text}");
     let text = second(&scratch.path("second.sock"));
     assert!(
         text.contains("another guard holds the data directory"),
@@ -611,7 +611,7 @@ fn bad_arguments_are_reported_at_once() {
             "200",
         ])
         .output()
-        .expect("it runs");
+        .expect("the guard runs");
     assert_eq!(output.status.code(), Some(2));
     let text = String::from_utf8_lossy(&output.stderr);
     for name in ["--socket", "--data-dir", "--user", "--realtime-priority"] {
@@ -639,7 +639,7 @@ fn the_watchdog_is_fed_by_the_lease_and_closed_when_the_set_is_empty() {
     connection
         .arm(arm(started.set_id, 1, Duration::from_secs(10)))
         .expect("answered");
-    assert_eq!(fed(), b"\0", "a deadline that does not move does not feed");
+    assert_eq!(fed(), b"\0", "an unchanged deadline must not feed the watchdog");
     connection
         .arm(arm(started.set_id, 1, Duration::from_secs(21)))
         .expect("armed");
@@ -658,7 +658,7 @@ fn the_user_can_kill_the_control_group_when_the_guard_is_gone() {
         .hello()
         .expect("hello")
         .cgroup_path
-        .expect("a control group");
+        .expect("a cgroup");
     let started = start_standby(&mut connection, &data, &scratch);
     send(started.postmaster.pid, "STOP");
     guard.kill();
@@ -666,12 +666,12 @@ fn the_user_can_kill_the_control_group_when_the_guard_is_gone() {
     run(Command::new("setpriv")
         .args(["--reuid=postgres", "--clear-groups", "--", "/bin/sh", "-c"])
         .arg(format!("echo 1 > {}/cgroup.kill", path.display())));
-    wait_until("everybody is gone", || match processes_in(&data) {
+    wait_until("all processes are gone", || match processes_in(&data) {
         list if list.is_empty() => Ok(()),
         list => Err(format!("{list:?}")),
     });
     drop(guard);
-    // A new guard comes up, so that it removes the group when it ends.
+    // Start a new guard, which removes the cgroup when it exits.
     assert!(
         TestGuard::start(&scratch, &data, "auto")
             .connect()
@@ -681,9 +681,9 @@ fn the_user_can_kill_the_control_group_when_the_guard_is_gone() {
     );
 }
 
-/// The priority of a process as the kernel shows it, -20 to 19.
+/// Returns the nice value of a process, -20 to 19.
 fn niceness(pid: i32) -> i32 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("it is there");
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process exists");
     let (_, fields) = stat.rsplit_once(')').expect("a name");
     let nice = fields.split_whitespace().nth(16).expect("a 19th field");
     nice.parse().expect("a number")
@@ -701,16 +701,16 @@ fn children_of_the_postmaster_are_preferred_when_asked_for_and_nobody_else() {
     let (mut session, pid) = start_session(&scratch.0, "select pg_sleep(60)", found_by);
     let before = niceness(pid);
     let mut hasten = |pid| connection.call(Request::Hasten { set_id, pid });
-    for stranger in [
+    for other_pid in [
         i32::try_from(std::process::id()).expect("a pid"),
         postmaster,
     ] {
-        assert_eq!(refused(hasten(stranger)), RefusalCode::NotOurs);
+        assert_eq!(refused(hasten(other_pid)), RefusalCode::NotOurs);
     }
     assert_eq!(niceness(pid), before);
     assert!(matches!(hasten(pid), Ok(Answer::Acknowledged)));
     assert_eq!(niceness(pid), clusterd_guard::privileges::NICE);
-    assert_eq!(niceness(postmaster), before, "the others stay as they were");
+    assert_eq!(niceness(postmaster), before, "other processes must keep their priority");
     let _ = session.kill();
     let _ = session.wait();
 }

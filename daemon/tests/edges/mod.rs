@@ -1,4 +1,5 @@
-//! A hand-made board, a lease and a proposer, and both listeners over them; no Raft, no PostgreSQL.
+//! Test fixture for the APIs: the HTTP and gRPC listeners over a synthetic `LocalStatus`, lease and
+//! proposer, without Raft or PostgreSQL.
 #![allow(dead_code)]
 
 use std::collections::BTreeMap;
@@ -32,7 +33,7 @@ use tokio::sync::watch;
 
 pub const TOKEN: &str = "open sesame";
 pub const SECRET: &[u8] = b"0123456789abcdef";
-/// The moment at which every test's clock stands.
+/// The fixed time of every test's clock.
 pub const NOW: Moment = Moment(Duration::from_secs(1000));
 
 pub fn name(text: &str) -> MemberName {
@@ -57,7 +58,7 @@ fn addresses(member: &str) -> Addresses {
         peer: format!("10.0.0.{host}:8009"),
         http: format!("10.0.0.{host}:8008"),
         postgres: format!("10.0.0.{host}:5432"),
-        // Only one has a pooler.
+        // Only member a has a connection pooler.
         proxy: match member {
             "a" => "10.0.0.1:6432".to_owned(),
             _ => String::new(),
@@ -73,10 +74,11 @@ pub fn step(state: &mut ClusterState, index: &mut u64, command: Command) {
         at_unix_ms: 1_795_304_110_000 + *index,
         command,
     };
-    apply(state, *index, &stamp).expect("a valid story");
+    apply(state, *index, &stamp).expect("a valid command");
 }
 
-/// Members a and b with data, w a witness; `primary` holds epoch 1, activated, on timeline 2.
+/// Builds a state with data members a and b and witness w, where `primary` holds the activated
+/// epoch 1 on timeline 2. Also returns the last applied index.
 pub fn story(primary: &str) -> (ClusterState, u64) {
     let (mut state, mut index) = (ClusterState::default(), 0);
     let founder = |member: &str, node, kind| Founder {
@@ -163,7 +165,7 @@ pub fn story(primary: &str) -> (ClusterState, u64) {
     (state, index)
 }
 
-/// Makes a rule that names member a the activated one.
+/// Activates a sync quorum of `k` out of member a and `also`.
 pub fn with_rule(state: &mut ClusterState, k: u32, also: &[&str]) {
     let set = also
         .iter()
@@ -178,7 +180,8 @@ pub fn with_rule(state: &mut ClusterState, k: u32, also: &[&str]) {
     }];
 }
 
-/// Mode sync on a board where a is primary: rule 2 wants b, and b confirms.
+/// Switches a status in which a is primary to mode sync: quorum 2 requires b, and b acknowledges
+/// commits.
 pub fn in_sync(mut board: Board) -> Board {
     let mut state = (*board.state).clone();
     state.settings.mode = Mode::Sync;
@@ -310,7 +313,8 @@ pub fn report(member: &str, node: u64, postgres: PostgresStatus) -> MemberReport
     }
 }
 
-/// Member a's board in the story where `primary` is primary; a's PostgreSQL is `own`.
+/// Builds member a's `LocalStatus` in a cluster whose primary is `primary_name`. `own` is the
+/// status of a's PostgreSQL.
 pub fn board(primary_name: &str, own: PostgresStatus) -> Board {
     let (state, applied_index) = story(primary_name);
     let other = if primary_name == "b" {
@@ -365,7 +369,7 @@ pub fn board(primary_name: &str, own: PostgresStatus) -> Board {
     }
 }
 
-/// A lease of epoch 1 with this much left.
+/// Returns a lease of epoch 1 with `left` remaining.
 pub fn lease_left(left: Duration) -> Holder {
     Holder {
         epoch: Epoch(1),
@@ -374,31 +378,31 @@ pub fn lease_left(left: Duration) -> Holder {
     }
 }
 
-/// What the tests put in place of Raft, the loops and the lease thread.
+/// Stands in for Raft, the control loops and the lease thread.
 pub struct World {
     pub board: watch::Sender<Arc<Board>>,
     pub holder: Mutex<Holder>,
     pub proposed: Mutex<Vec<Command>>,
     pub answer: Mutex<Script>,
-    /// Files of snapshots.
+    /// Directory for snapshot files.
     pub snapshots: tempfile::TempDir,
 }
 
-/// How a proposal goes.
+/// The scripted outcome of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Script {
-    /// Applied; a request then runs its course and ends as asked.
+    /// The command is applied, and a request then completes.
     Succeeds,
-    /// Applied; a request then fails.
+    /// The command is applied, and a request then fails.
     Fails,
-    /// Applied; a request stays open.
+    /// The command is applied, and a request stays open.
     Hangs,
     NoLeader,
     Unknown,
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no test panics while it holds this")
+    mutex.lock().expect("not poisoned")
 }
 
 impl World {
@@ -435,7 +439,7 @@ impl World {
         Ok(())
     }
 
-    /// A switchover as the loops would carry it out, on the state alone.
+    /// Simulates the effect of a switchover on the cluster state.
     fn move_primary(&self, to: &MemberName) {
         let mut board = (*self.now()).clone();
         let mut state = (*board.state).clone();
@@ -571,7 +575,7 @@ impl TrySettings for World {
 
 #[async_trait]
 impl PeerBackend for World {
-    /// A PostgreSQL that knows one parameter.
+    /// Simulates a PostgreSQL server that accepts only `work_mem`.
     async fn try_parameters(&self, settings: Settings) -> Vec<String> {
         let unknown = settings
             .parameters
@@ -629,7 +633,7 @@ impl PeerBackend for World {
     }
 }
 
-/// Both listeners over a world.
+/// The running HTTP and gRPC listeners, stopped on drop.
 pub struct Running {
     pub http: SocketAddr,
     pub grpc: SocketAddr,
@@ -647,7 +651,7 @@ pub async fn serve(world: &Arc<World>, token: Option<&str>, tls: Option<Tls>) ->
     serve_with(world, options(token, tls)).await
 }
 
-/// On free ports.
+/// Returns listener options that use free ports.
 pub fn options(token: Option<AdminToken>, tls: Option<Tls>) -> Options {
     Options {
         http: "127.0.0.1:0".to_owned(),

@@ -1,4 +1,5 @@
-//! A disk that can be copied while a process writes to it: what the copy has, a power cut leaves.
+//! Loop-mounted disk images. A copy taken while a process writes holds what a power cut would
+//! leave.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,27 +7,27 @@ use std::process::Command;
 
 use nix::unistd::Uid;
 
-/// Fails with a sentence for whoever is not root.
+/// Panics with an explanation unless the test runs as root.
 pub fn need_root(what: &str) {
     assert!(
         Uid::effective().is_root(),
-        "{what} needs root: it mounts a file system of its own. Run the tests as root, or leave \
-         this one out by name"
+        "{what} needs root to mount a file system: run the tests as root, or skip this one \
+         by name"
     );
 }
 
-/// Runs a program to its end, which must be a good one.
+/// Runs a command and asserts that it succeeds.
 pub fn run(program: &str, arguments: &[&str]) {
-    let done = Command::new(program).args(arguments).output().unwrap();
-    let text = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "{program} {arguments:?}: {text}");
+    let output = Command::new(program).args(arguments).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {arguments:?}: {stderr}");
 }
 
 /// A mounted image; unmounted when dropped.
 pub struct Mounted(pub PathBuf);
 
 impl Mounted {
-    /// Mounts an image at a folder that is made.
+    /// Creates the directory `at` and mounts the image there.
     pub fn image(image: &Path, at: &Path) -> Mounted {
         fs::create_dir_all(at).unwrap();
         run(
@@ -45,14 +46,14 @@ impl Drop for Mounted {
     }
 }
 
-/// An empty file system in a file.
+/// Creates an empty ext4 file system in a file.
 pub fn make_image(path: &Path, bytes: u64) {
     fs::File::create(path).unwrap().set_len(bytes).unwrap();
     run("mkfs.ext4", &["-q", "-F", path.to_str().unwrap()]);
 }
 
-/// Copies a disk as a power cut now would leave it. Where the kernel wrote by itself meanwhile the copy is a
-/// mixture of two moments, which no power cut makes: then again.
+/// Copies a disk as a power cut would leave it now. Retries if kernel writeback changed the disk
+/// during the copy, because no power cut leaves a mixture of two points in time.
 pub fn cut_power(disk: &Path, copied: &Path) {
     let paths = [disk.to_str().unwrap(), copied.to_str().unwrap()];
     let is_same = || Command::new("cmp").arg("-s").args(paths).status().unwrap();

@@ -1,4 +1,4 @@
-//! What recovery will ask for next is there before it asks, and pieces of the newest segment end the archive.
+//! Tests WAL prefetching, and recovery from the streamed pieces of the newest segment.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::{DATABASE, FAILURE_LIMIT, Room, noise, segment};
 
 const MIB: usize = 1 << 20;
-/// More than is fetched at once, less than may lie ready.
+/// More than are fetched concurrently, fewer than the prefetch directory may hold.
 const SEGMENTS: u32 = 12;
 
 fn content(number: u32) -> Vec<u8> {
@@ -23,7 +23,7 @@ fn content(number: u32) -> Vec<u8> {
 }
 
 impl Room {
-    /// As recovery asks.
+    /// Runs `clusterd-backup fetch` as `restore_command` does.
     fn ask(&self, name: &WalName, ahead: bool) -> (bool, String) {
         let to = self.path("wal/RECOVERYXLOG").display().to_string();
         let mut arguments = vec!["fetch", "--database", "7", name.as_str(), &to];
@@ -32,72 +32,72 @@ impl Room {
     }
 
     fn fetched(&self) -> Vec<u8> {
-        std::fs::read(self.path("wal/RECOVERYXLOG")).expect("it is there")
+        std::fs::read(self.path("wal/RECOVERYXLOG")).expect("the fetched segment")
     }
 }
 
 #[tokio::test]
 async fn the_next_segments_are_there_before_recovery_asks_for_them() {
-    let mut room = Room::new();
-    std::fs::create_dir(room.path("wal")).expect("made");
-    let (archiver, file) = (room.archiver(), room.path("segment"));
+    let mut fixture = Room::new();
+    std::fs::create_dir(fixture.path("wal")).expect("made");
+    let (archiver, file) = (fixture.archiver(), fixture.path("segment"));
     for number in 1..=SEGMENTS {
         std::fs::write(&file, content(number)).expect("written");
         let put = wal::push(&archiver, DATABASE, Epoch(1), &segment(number), &file).await;
         assert_eq!(put.expect("put"), Put::Stored);
     }
-    let alone = Instant::now();
+    let sequential = Instant::now();
     for number in 1..=SEGMENTS {
-        assert!(room.ask(&segment(number), false).0);
+        assert!(fixture.ask(&segment(number), false).0);
     }
-    let alone = alone.elapsed();
+    let sequential = sequential.elapsed();
 
-    let (is_there, said) = room.ask(&segment(1), true);
-    assert!(is_there && said.is_empty(), "{said}");
-    let last = room
+    let (succeeded, output) = fixture.ask(&segment(1), true);
+    assert!(succeeded && output.is_empty(), "{output}");
+    let last = fixture
         .path("wal/clusterd-ahead")
         .join(segment(SEGMENTS).as_str());
     let until = Instant::now() + FAILURE_LIMIT;
     while !last.exists() {
-        assert!(Instant::now() < until, "nothing is fetched ahead");
+        assert!(Instant::now() < until, "nothing was prefetched");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    // The store is gone, and recovery does not notice.
-    room.server.kill();
+    // Recovery continues from the prefetched segments after the store is gone.
+    fixture.server.kill();
     let ahead = Instant::now();
     for number in 2..=SEGMENTS {
-        let (is_there, said) = room.ask(&segment(number), true);
-        assert!(is_there, "{number}: {said}");
-        assert!(room.fetched() == content(number), "{number}");
+        let (succeeded, output) = fixture.ask(&segment(number), true);
+        assert!(succeeded, "{number}: {output}");
+        assert!(fixture.fetched() == content(number), "{number}");
     }
     println!(
-        "{SEGMENTS} segments: {alone:?} one by one, {:?} when they lie ready",
+        "{SEGMENTS} segments: {sequential:?} one by one, {:?} when prefetched",
         ahead.elapsed()
     );
-    let (is_there, said) = room.ask(&segment(SEGMENTS + 1), true);
-    assert!(!is_there && said.contains("could not"), "{said}");
+    let (succeeded, output) = fixture.ask(&segment(SEGMENTS + 1), true);
+    assert!(!succeeded && output.contains("could not"), "{output}");
 }
 
 #[tokio::test]
 async fn who_may_only_put_streams_and_recovery_reads_the_pieces_where_the_archive_ends() {
-    let room = Room::new();
-    std::fs::create_dir(room.path("wal")).expect("made");
+    let fixture = Room::new();
+    std::fs::create_dir(fixture.path("wal")).expect("made");
     let whole = content(3);
-    let archiver = room.archiver();
+    let archiver = fixture.archiver();
     for (from, to) in [(0, 100_000), (100_000, 700_000)] {
         let piece = whole[from..to].to_vec();
-        let place = (&segment(3), from as u64);
-        let pushed = stream::push(&archiver, DATABASE, Epoch(1), place, piece).await;
+        let position = (&segment(3), from as u64);
+        let pushed = stream::push(&archiver, DATABASE, Epoch(1), position, piece).await;
         pushed.expect("put");
     }
-    let (is_there, said) = room.ask(&segment(3), true);
-    assert!(is_there, "{said}");
-    let found = room.fetched();
+    let (succeeded, output) = fixture.ask(&segment(3), true);
+    assert!(succeeded, "{output}");
+    let found = fixture.fetched();
     assert!(found.len() == MIB && found[..700_000] == whole[..700_000]);
     assert!(found[700_000..].iter().all(|byte| *byte == 0));
-    let (is_there, said) = room.ask(&segment(4), true);
+    let (succeeded, output) = fixture.ask(&segment(4), true);
     assert!(
-        !is_there && said.is_empty(),
-        "the end of the archive is no failure: {said}"
+        !succeeded && output.is_empty(),
+        "the end of the archive must not be reported as an error: {output}"
     );
 }

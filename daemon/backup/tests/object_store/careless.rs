@@ -1,4 +1,5 @@
-//! A store that knows no conditional puts replaces what is there. `check` must find out before anybody archives there.
+//! A store that ignores conditional puts overwrites existing objects. `check` must detect this
+//! before WAL is archived there.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -8,19 +9,19 @@ use cluster_backup::check;
 use crate::server::Server;
 use crate::{open, with_credentials};
 
-/// The condition, and a header of the same length that means nothing.
+/// The conditional header, and a meaningless header name of the same length.
 const CONDITION: [&[u8; 13]; 2] = [b"if-none-match", b"x-nobody-asks"];
 
-/// The same store for whoever comes here, only that it does not see conditions.
+/// Starts a proxy for the store that removes the condition from requests.
 fn without_conditions(server: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = listener.local_addr().expect("it has one");
+    let address = listener.local_addr().expect("a local address");
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let server = TcpStream::connect(server).expect("connected");
-            let twice = |stream: &TcpStream| stream.try_clone().expect("the same again");
-            let (mut answers, mut told) = (twice(&server), twice(&client));
-            std::thread::spawn(move || std::io::copy(&mut answers, &mut told));
+            let duplicate = |stream: &TcpStream| stream.try_clone().expect("the stream is cloned");
+            let (mut from_server, mut to_client) = (duplicate(&server), duplicate(&client));
+            std::thread::spawn(move || std::io::copy(&mut from_server, &mut to_client));
             std::thread::spawn(move || pass(client, server));
         }
     });
@@ -31,9 +32,9 @@ fn pass(mut client: TcpStream, mut server: TcpStream) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(read @ 1..) = client.read(&mut buffer) {
         let text = &mut buffer[..read];
-        let found = text.windows(13).position(|it| it == CONDITION[0]);
-        if let Some(place) = found {
-            text[place..place + 13].copy_from_slice(CONDITION[1]);
+        let found = text.windows(13).position(|window| window == CONDITION[0]);
+        if let Some(offset) = found {
+            text[offset..offset + 13].copy_from_slice(CONDITION[1]);
         }
         if server.write_all(text).is_err() {
             return;

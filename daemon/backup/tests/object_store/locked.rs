@@ -1,4 +1,5 @@
-//! A bucket with object lock: archiving, backups and pruning work there, and what was deleted comes back.
+//! Tests a bucket with object lock: archiving, backups and pruning work, and deleted objects can be
+//! recovered.
 
 use cluster_backup::{Put, Repository, check, wal};
 
@@ -7,11 +8,11 @@ use crate::{back_up, noise, push, segment, with_credentials};
 
 const BUCKET: &str = "locked";
 
-/// The text between two words, each time.
+/// Returns every substring between `before` and `after`.
 fn all_between<'a>(text: &'a str, before: &str, after: &str) -> Vec<&'a str> {
     let parts = text.split(before).skip(1);
     parts
-        .filter_map(|it| Some(it.split_once(after)?.0))
+        .filter_map(|part| Some(part.split_once(after)?.0))
         .collect()
 }
 
@@ -24,8 +25,8 @@ async fn what_is_deleted_under_object_lock_comes_back() {
     let credentials = path("credentials");
     let more = "aws_checksum_algorithm = \"sha256\"\n";
     server.credentials("any", "hush", more, &credentials);
-    let place = format!("s3://{BUCKET}/prefix");
-    let repository = Repository::open_with(&place, with_credentials(&credentials)).expect("opens");
+    let url = format!("s3://{BUCKET}/prefix");
+    let repository = Repository::open_with(&url, with_credentials(&credentials)).expect("opens");
     let tried = check::check(&repository, "1").await.expect("tried");
     assert!(tried.can_be_written(), "{tried:?}");
 
@@ -35,7 +36,7 @@ async fn what_is_deleted_under_object_lock_comes_back() {
     let backup = back_up(&repository, folder.path()).await.expect("put");
     assert_eq!(backup.files.len(), 1);
 
-    // Whoever prunes, or has stolen his credentials.
+    // Delete the WAL, as pruning or an attacker with its credentials would.
     let archived = repository.list("7/wal").await.expect("listed");
     for name in &archived {
         server.lock(BUCKET, &format!("prefix/{name}"), "2099-01-01T00:00:00Z");
@@ -43,9 +44,9 @@ async fn what_is_deleted_under_object_lock_comes_back() {
     }
     let back = path("back");
     let fetch = async || wal::fetch(&repository, 7, &segment(1), &back).await;
-    assert!(!fetch().await.expect("asked"), "it is deleted");
+    assert!(!fetch().await.expect("asked"), "the segment must appear deleted");
 
-    // Its versions cannot be deleted, only that it is deleted can.
+    // The locked version cannot be deleted, but the delete marker can.
     let versions = server.versions(BUCKET);
     let of_wal = |text: &&&str| text.contains("/wal/");
     let kept = all_between(&versions, "<Version>", "</Version>");
@@ -54,8 +55,8 @@ async fn what_is_deleted_under_object_lock_comes_back() {
     assert!(refused.contains(" 403 "), "{refused}");
     let markers = all_between(&versions, "<DeleteMarker>", "</DeleteMarker>");
     let marker = markers.iter().find(of_wal).expect("a marker");
-    let taken_back = server.delete_version(BUCKET, marker);
-    assert!(taken_back.contains(" 204 "), "{taken_back}");
-    assert!(fetch().await.expect("asked"), "it is back");
+    let response = server.delete_version(BUCKET, marker);
+    assert!(response.contains(" 204 "), "{response}");
+    assert!(fetch().await.expect("asked"), "the segment must be readable again");
     assert!(std::fs::read(&back).expect("read") == noise(1 << 20));
 }

@@ -1,5 +1,4 @@
-//! The repository in a real S3 store: with users who may only do what their part is, and with a store that
-//! goes away.
+//! Tests the repository against a real S3 server, with least-privilege users and with outages.
 
 mod ahead;
 mod careless;
@@ -23,7 +22,7 @@ use server::{BUCKET, Server};
 
 const DATABASE: u64 = 7;
 
-/// No failure may take longer: PostgreSQL's archiver is told that nobody answers after two minutes.
+/// Upper bound on the time to fail. PostgreSQL's archiver gets a timeout error after two minutes.
 const FAILURE_LIMIT: Duration = Duration::from_secs(60);
 
 fn place() -> String {
@@ -41,7 +40,7 @@ fn with_credentials(path: &Path) -> Options {
     }
 }
 
-/// The whole chain: of the error and what caused it.
+/// Formats an error with all its causes.
 fn chain(error: &Error) -> String {
     let mut text = error.to_string();
     let mut next = std::error::Error::source(error);
@@ -52,7 +51,7 @@ fn chain(error: &Error) -> String {
     text
 }
 
-/// Bytes that do not compress.
+/// Returns incompressible bytes.
 fn noise(length: usize) -> Vec<u8> {
     let mut state = 1_u64;
     let mut bytes = Vec::with_capacity(length + 4);
@@ -74,7 +73,7 @@ async fn push(repository: &Repository, number: u32, file: &Path) -> Result<Put, 
     wal::push(repository, DATABASE, Epoch(1), &segment(number), file).await
 }
 
-/// Stores a backup that needs more than one part.
+/// Stores a backup large enough for a multipart upload.
 async fn back_up(repository: &Repository, folder: &Path) -> Result<Manifest, Error> {
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -113,7 +112,7 @@ fn facts() -> Manifest {
     }
 }
 
-/// Users, their files of credentials, and a key.
+/// A server with an archiver and a restorer user, their credentials files and an encryption key.
 struct Room {
     folder: tempfile::TempDir,
     server: Server,
@@ -161,7 +160,8 @@ impl Room {
         })
     }
 
-    /// The program, with the restorer's credentials; whether it succeeded, and all that it said.
+    /// Runs `clusterd-backup` with the restorer's credentials. Returns whether it succeeded, and
+    /// its stdout and stderr.
     fn program(&self, arguments: &[&str], identity: Option<&Path>) -> (bool, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_clusterd-backup"));
         command.args(arguments);
@@ -170,10 +170,10 @@ impl Room {
         if let Some(identity) = identity {
             command.arg("--identity").arg(identity);
         }
-        let said = command.output().expect("it runs");
-        let text = [said.stdout, said.stderr].concat();
+        let finished = command.output().expect("clusterd-backup runs");
+        let text = [finished.stdout, finished.stderr].concat();
         (
-            said.status.success(),
+            finished.status.success(),
             String::from_utf8_lossy(&text).into_owned(),
         )
     }
@@ -181,19 +181,19 @@ impl Room {
 
 #[tokio::test]
 async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
-    let room = Room::new();
-    let file = room.path("segment");
+    let fixture = Room::new();
+    let file = fixture.path("segment");
     std::fs::write(&file, noise(1 << 20)).expect("written");
-    let archiver = room.archiver();
+    let archiver = fixture.archiver();
     assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::Stored);
     assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::WasThere);
-    let backup = back_up(&archiver, room.folder.path()).await.expect("put");
+    let backup = back_up(&archiver, fixture.folder.path()).await.expect("put");
     assert_eq!(backup.files.len(), 1);
 
     let tried = check::check(&archiver, "1").await.expect("tried");
     assert!(tried.can_be_written(), "{tried:?}");
-    let may_not = tried.tried.iter().filter(|it| it.problem.is_some());
-    let may_not: Vec<&str> = may_not.map(|it| it.what).collect();
+    let may_not = tried.tried.iter().filter(|attempt| attempt.problem.is_some());
+    let may_not: Vec<&str> = may_not.map(|attempt| attempt.what).collect();
     assert_eq!(may_not, ["read", "list", "delete"]);
 
     // The archiver may do nothing else.
@@ -203,17 +203,17 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
     for refused in [&read, &list] {
         assert!(chain(refused).contains("403"), "{}", chain(refused));
     }
-    let restorer = room.restorer();
+    let restorer = fixture.restorer();
     let put = push(&restorer, 2, &file).await.expect_err("refused");
     assert!(chain(&put).contains("403"), "{}", chain(&put));
 
-    let back = room.path("back");
+    let back = fixture.path("back");
     let fetched = wal::fetch(&restorer, DATABASE, &segment(1), &back).await;
     assert!(fetched.expect("read"));
     assert!(std::fs::read(&back).expect("read") == noise(1 << 20));
     let fetched = wal::fetch(&restorer, DATABASE, &segment(3), &back).await;
-    assert!(!fetched.expect("asked"), "it was never archived");
-    let into = room.path("restored");
+    assert!(!fetched.expect("asked"), "the segment was never archived");
+    let into = fixture.path("restored");
     let asked = Wanted {
         target: Target::Latest,
         database: None,
@@ -227,25 +227,25 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
     let performed = restore::perform(&restorer, &plan.expect("a plan")).await;
     performed.expect("restored");
     assert!(std::fs::read(into.join("large")).expect("read") == noise(9 << 20));
-    the_program_reads_it(&room);
+    the_program_reads_it(&fixture);
 }
 
-fn the_program_reads_it(room: &Room) {
-    let (is_good, said) = room.program(&["list"], None);
-    assert!(is_good && said.starts_with("one  database 7"), "{said}");
-    let (is_good, said) = room.program(&["key", "check"], Some(&room.identity));
-    assert!(is_good && said.contains("2 of 2"), "{said}");
-    let (is_good, said) = room.program(&["key", "check"], None);
-    assert!(!is_good && said.contains(room.recipient.as_str()), "{said}");
-    let back = room.path("back").display().to_string();
+fn the_program_reads_it(fixture: &Room) {
+    let (succeeded, output) = fixture.program(&["list"], None);
+    assert!(succeeded && output.starts_with("one  database 7"), "{output}");
+    let (succeeded, output) = fixture.program(&["key", "check"], Some(&fixture.identity));
+    assert!(succeeded && output.contains("2 of 2"), "{output}");
+    let (succeeded, output) = fixture.program(&["key", "check"], None);
+    assert!(!succeeded && output.contains(fixture.recipient.as_str()), "{output}");
+    let back = fixture.path("back").display().to_string();
     let name = segment(1);
     let fetch = ["fetch", "--database", "7", name.as_str(), &back];
-    let (is_good, said) = room.program(&fetch, Some(&room.identity));
-    assert!(is_good && said.is_empty(), "{said}");
-    let wrong = room.path("wrong");
+    let (succeeded, output) = fixture.program(&fetch, Some(&fixture.identity));
+    assert!(succeeded && output.is_empty(), "{output}");
+    let wrong = fixture.path("wrong");
     keys::generate(&wrong).expect("made");
-    let (is_good, said) = room.program(&fetch, Some(&wrong));
-    assert!(!is_good && said.contains(room.recipient.as_str()), "{said}");
+    let (succeeded, output) = fixture.program(&fetch, Some(&wrong));
+    assert!(!succeeded && output.contains(fixture.recipient.as_str()), "{output}");
 }
 
 #[tokio::test]
@@ -258,7 +258,7 @@ async fn a_store_that_goes_away_is_an_error_in_time_and_work_goes_on_when_it_is_
     let file = folder.path().join("segment");
     std::fs::write(&file, noise(256 << 10)).expect("written");
 
-    let (told, mut pushed) = tokio::sync::watch::channel(0);
+    let (progress, mut pushed) = tokio::sync::watch::channel(0);
     let pushing = tokio::spawn({
         let (repository, file) = (repository.clone(), file.clone());
         async move {
@@ -266,7 +266,7 @@ async fn a_store_that_goes_away_is_an_error_in_time_and_work_goes_on_when_it_is_
                 if let Err(error) = push(&repository, number, &file).await {
                     return chain(&error);
                 }
-                told.send_replace(number);
+                progress.send_replace(number);
             }
             String::new()
         }
@@ -277,7 +277,7 @@ async fn a_store_that_goes_away_is_an_error_in_time_and_work_goes_on_when_it_is_
     server.kill();
     let killed = Instant::now();
     let error = tokio::time::timeout(FAILURE_LIMIT, pushing).await;
-    let error = error.expect("an error in time").expect("it ends");
+    let error = error.expect("an error in time").expect("no panic");
     println!("killed: {error} ({:?})", killed.elapsed());
     assert!(error.contains("could not store") && !error.contains("hush"));
 
@@ -292,7 +292,7 @@ async fn a_store_that_goes_away_is_an_error_in_time_and_work_goes_on_when_it_is_
     let error = chain(
         &error
             .expect("an error in time")
-            .expect_err("nobody answers"),
+            .expect_err("the server is frozen"),
     );
     println!("frozen: {error} ({:?})", frozen.elapsed());
     assert!(error.contains("could not store"), "{error}");

@@ -1,5 +1,4 @@
-//! A real server of object storage on a free port of the loopback, with users and their rights; it ends
-//! with its test.
+//! A real S3 server (moto) on a free loopback port, with users and policies. It is killed on drop.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -14,18 +13,18 @@ use tokio::time::Instant;
 /// The only bucket.
 pub const BUCKET: &str = "backups";
 
-/// A slow machine starts it in several seconds.
+/// Startup takes several seconds on a slow machine.
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-/// Where `cargo xtask test` has it.
+/// Returns the server binary: `MATRIARCH_OBJECT_STORE`, or the one that `cargo xtask` installs.
 fn program() -> PathBuf {
-    let told = std::env::var_os("MATRIARCH_OBJECT_STORE").map(PathBuf::from);
-    let beside = || {
+    let from_env = std::env::var_os("MATRIARCH_OBJECT_STORE").map(PathBuf::from);
+    let in_target = || {
         let own = std::env::current_exe().expect("this program");
         let target = own.ancestors().nth(3).expect("the target folder");
         target.join("object-store/bin/moto_server")
     };
-    let program = told.unwrap_or_else(beside);
+    let program = from_env.unwrap_or_else(in_target);
     assert!(
         program.exists(),
         "{} is missing: `cargo xtask setup` fetches it",
@@ -47,10 +46,10 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts it with one bucket; everybody may do everything until [`Server::enforce`].
+    /// Starts the server with one bucket. Every request is allowed until [`Server::enforce`].
     pub fn start() -> Server {
         let free = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = free.local_addr().expect("it has one");
+        let address = free.local_addr().expect("a local address");
         drop(free);
         let mut server = Server {
             child: spawn(address),
@@ -60,24 +59,24 @@ impl Server {
         server
     }
 
-    /// Starts it again where it was; it has forgotten everything.
+    /// Restarts the server on the same address, without its previous contents.
     pub fn start_again(&mut self) {
         self.child = spawn(self.address);
         self.wait();
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// As a host that loses its power.
+    /// Kills the server, like a power loss.
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// It takes connections and says nothing any more.
+    /// Stops the process, so that connections are accepted but never answered.
     pub fn freeze(&self) {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::STOP).expect("stopped");
@@ -87,19 +86,20 @@ impl Server {
         let until = Instant::now() + START_LIMIT;
         while TcpStream::connect(self.address).is_err() {
             let ended = self.child.try_wait().expect("asked");
-            assert!(ended.is_none(), "the object store ended: {ended:?}");
+            assert!(ended.is_none(), "the object store exited: {ended:?}");
             assert!(Instant::now() < until, "the object store does not start");
             std::thread::sleep(Duration::from_millis(50));
         }
         self.ask("PUT", &format!("/{BUCKET}"), "s3", "");
     }
 
-    /// From now on only what a policy allows.
+    /// Starts enforcing user policies.
     pub fn enforce(&self) {
         self.ask("POST", "/moto-api/reset-auth", "moto-api", "0");
     }
 
-    /// A user who may do these actions; the file of credentials is written to `path`.
+    /// Creates a user whose policy allows `statements` (actions, resource), and writes a
+    /// credentials file to `path`.
     pub fn user(&self, name: &str, statements: &[(&str, &str)], path: &Path) {
         let iam = |body: &str| self.ask("POST", "/", "iam", &format!("{body}&Version=2010-05-08"));
         iam(&format!("Action=CreateUser&UserName={name}"));
@@ -123,7 +123,7 @@ impl Server {
         self.credentials(&id, &secret, "", path);
     }
 
-    /// A file of credentials.
+    /// Writes a credentials file, with `more` appended.
     pub fn credentials(&self, id: &str, secret: &str, more: &str, path: &Path) {
         let mut options = std::fs::OpenOptions::new();
         let options = options.write(true).create(true).truncate(true).mode(0o600);
@@ -137,15 +137,15 @@ impl Server {
         .expect("written");
     }
 
-    /// A bucket whose objects can be locked.
+    /// Creates a bucket with object lock enabled.
     pub fn make_locked(&self, bucket: &str) {
         let lock = "x-amz-bucket-object-lock-enabled: true\r\n";
         let made = self.send("PUT", &format!("/{bucket}"), "s3", lock, "");
         assert!(made.contains(" 200 "), "{made}");
     }
 
-    /// Nobody can delete this object's version before that time. A rule of the bucket would do it by itself; this server
-    /// then wants a header that Amazon's does not.
+    /// Prevents deletion of the object's current version before `until`. A default retention rule
+    /// on the bucket would do the same, but moto then requires a header that Amazon S3 does not.
     pub fn lock(&self, bucket: &str, object: &str, until: &str) {
         let retention = format!(
             "<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>"
@@ -158,12 +158,12 @@ impl Server {
         );
     }
 
-    /// Every version of every object, as the store lists them.
+    /// Returns the XML listing of all object versions.
     pub fn versions(&self, bucket: &str) -> String {
         self.ask("GET", &format!("/{bucket}?versions"), "s3", "")
     }
 
-    /// Deletes one of that list; the store's answer.
+    /// Deletes one entry of that listing and returns the raw response.
     pub fn delete_version(&self, bucket: &str, entry: &str) -> String {
         let key = between(entry, "<Key>", "</Key>");
         let version = between(entry, "<VersionId>", "</VersionId>");
@@ -173,15 +173,15 @@ impl Server {
 
     fn ask(&self, method: &str, path: &str, service: &str, body: &str) -> String {
         let answer = self.send(method, path, service, "", body);
-        let is_good = answer
+        let is_ok = answer
             .lines()
             .next()
             .is_some_and(|line| line.contains(" 200 "));
-        assert!(is_good, "{method} {path} {body}: {answer}");
+        assert!(is_ok, "{method} {path} {body}: {answer}");
         answer
     }
 
-    /// Asks as somebody whose signature is not looked at.
+    /// Sends a raw request with a dummy signature, which the server does not check.
     fn send(&self, method: &str, path: &str, service: &str, more: &str, body: &str) -> String {
         let form = match service {
             "iam" => "application/x-www-form-urlencoded",
@@ -219,10 +219,10 @@ fn between(text: &str, before: &str, after: &str) -> String {
     let found = text
         .split_once(before)
         .and_then(|(_, rest)| rest.split_once(after));
-    found.expect("it is in the answer").0.to_owned()
+    found.expect("the response has the element").0.to_owned()
 }
 
-/// As a form has it.
+/// Percent-encodes `text` for a form body.
 fn escaped(text: &str) -> String {
     text.bytes().fold(String::new(), |mut all, byte| {
         let _ = write!(all, "%{byte:02X}");

@@ -1,5 +1,5 @@
-//! What the guard's tests share: a guard of their own, PostgreSQL data directories, conditions with
-//! a limit. Every process started here is ended by its pid when the test ends.
+//! Shared helpers of the guard's tests: a guard process, PostgreSQL data directories and polling
+//! with a timeout. Every process started here is killed by pid when the test ends.
 #![allow(dead_code, missing_docs)]
 
 use std::fs::{self, File};
@@ -19,7 +19,7 @@ use clusterd_guard::protocol::{
 
 pub const LIMIT: Duration = Duration::from_secs(30);
 
-/// initdb once and keep it for later runs; a copy for each test.
+/// Protects the template data directory, which `initdb` creates once and each test copies.
 static TEMPLATE: Mutex<()> = Mutex::new(());
 
 pub fn bin(name: &str) -> PathBuf {
@@ -44,7 +44,7 @@ pub fn wait_until<T>(what: &str, mut condition: impl FnMut() -> Result<T, String
             Err(last) => {
                 assert!(
                     clock::boottime() < end,
-                    "not in {LIMIT:?}: {what}; last seen: {last}"
+                    "timed out after {LIMIT:?} waiting for: {what}; last seen: {last}"
                 );
             }
         }
@@ -75,7 +75,7 @@ pub fn run(command: &mut Command) -> String {
     text
 }
 
-/// A scratch directory of the user postgres.
+/// A scratch directory owned by `postgres`.
 pub struct Scratch(pub PathBuf);
 
 impl Scratch {
@@ -99,7 +99,7 @@ impl Scratch {
         self.0.join(name)
     }
 
-    /// A data directory that starts as a primary once `standby.signal` is gone.
+    /// Creates a data directory that starts as a primary unless it has `standby.signal`.
     pub fn data(&self, name: &str) -> PathBuf {
         let _one_at_a_time = TEMPLATE.lock();
         let template = Path::new("/tmp/clusterd-guard-test-template");
@@ -109,7 +109,7 @@ impl Scratch {
             run(as_postgres(&bin("initdb"))
                 .args(["-N", "-A", "trust", "-U", "postgres", "-D"])
                 .arg(&path));
-            // Whole or not at all; another test process may have been faster.
+            // The rename is atomic. It fails if another test process was faster.
             let _ = fs::rename(path, template);
         }
         let path = self.path(name);
@@ -124,7 +124,7 @@ impl Drop for Scratch {
     }
 }
 
-/// A guard, killed at the end of the test with everything it had.
+/// A guard process, killed with all its children on drop.
 pub struct TestGuard {
     pub process: Child,
     pub socket: PathBuf,
@@ -138,7 +138,7 @@ impl TestGuard {
         Self::start_with(scratch, data, cgroup, &[])
     }
 
-    pub fn start_with(scratch: &Scratch, data: &Path, cgroup: &'static str, more: &[&str]) -> Self {
+    pub fn start_with(scratch: &Scratch, data: &Path, cgroup: &'static str, extra_args: &[&str]) -> Self {
         let socket = scratch.path("guard.sock");
         let log = scratch.path("guard.log");
         let file = File::options()
@@ -152,7 +152,7 @@ impl TestGuard {
             .arg("--data-dir")
             .arg(data)
             .args(["--user", "postgres", "--cgroup", cgroup])
-            .args(more)
+            .args(extra_args)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(file)
@@ -227,7 +227,7 @@ pub fn send(pid: i32, signal: &str) {
 }
 
 pub fn start_order(data: &Path, socket_dir: &Path) -> StartPostmaster {
-    let facts = fs::metadata(data).expect("the data directory");
+    let metadata = fs::metadata(data).expect("the data directory");
     StartPostmaster {
         program: bin("postgres"),
         args: vec![
@@ -249,8 +249,8 @@ pub fn start_order(data: &Path, socket_dir: &Path) -> StartPostmaster {
             ("PATH".into(), "/usr/bin:/bin".into()),
         ],
         data_dir: data.to_owned(),
-        data_dir_dev: facts.dev(),
-        data_dir_ino: facts.ino(),
+        data_dir_dev: metadata.dev(),
+        data_dir_ino: metadata.ino(),
         output: socket_dir.join("postgres.log"),
     }
 }
@@ -259,7 +259,7 @@ pub fn put_standby_signal(data: &Path) {
     fs::write(data.join("standby.signal"), "").expect("standby.signal");
 }
 
-/// A started PostgreSQL that takes connections.
+/// A running PostgreSQL server that accepts connections.
 pub struct Started {
     pub set_id: u64,
     pub postmaster: ProcessId,
@@ -267,10 +267,10 @@ pub struct Started {
 
 pub fn start_standby(connection: &mut GuardConnection, data: &Path, scratch: &Scratch) -> Started {
     put_standby_signal(data);
-    let order = start_order(data, &scratch.0);
-    match connection.call(Request::StartPostmaster(order)) {
+    let request = start_order(data, &scratch.0);
+    match connection.call(Request::StartPostmaster(request)) {
         Ok(Answer::Started { set_id, postmaster }) => {
-            wait_until("PostgreSQL takes connections", || {
+            wait_until("PostgreSQL accepts connections", || {
                 try_sql(&scratch.0, "select 1").map_err(|error| {
                     let log = fs::read_to_string(scratch.path("postgres.log"));
                     format!("{error}; log: {}", log.unwrap_or_default())
@@ -282,7 +282,7 @@ pub fn start_standby(connection: &mut GuardConnection, data: &Path, scratch: &Sc
     }
 }
 
-/// Started, armed for `epoch` with a lease of `lease`, promoted.
+/// Starts a standby, arms the guard for `epoch` with `lease`, and promotes the server.
 pub fn start_primary(
     connection: &mut GuardConnection,
     data: &Path,
@@ -308,7 +308,7 @@ pub fn start_primary(
         epoch,
     };
     connection.call(promote).expect("promoted");
-    wait_until("it is a primary", || {
+    wait_until("the server is a primary", || {
         match try_sql(&scratch.0, "select pg_is_in_recovery()")?.trim() {
             "f" => Ok(()),
             other => Err(other.to_owned()),
@@ -352,7 +352,7 @@ pub fn try_sql(socket_dir: &Path, text: &str) -> Result<String, String> {
         .arg("-c")
         .arg(text)
         .output()
-        .map_err(|it| it.to_string())?;
+        .map_err(|error| error.to_string())?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
@@ -360,7 +360,7 @@ pub fn try_sql(socket_dir: &Path, text: &str) -> Result<String, String> {
     }
 }
 
-/// PostgreSQL processes that work in this directory now.
+/// Returns the PostgreSQL processes whose working directory is `data`.
 pub fn processes_in(data: &Path) -> Vec<i32> {
     let identity = Identity::of(data).expect("the data directory");
     processes::scan(&[identity], processes::Depth::InDirectories)
@@ -370,7 +370,7 @@ pub fn processes_in(data: &Path) -> Vec<i32> {
         .collect()
 }
 
-/// A backend that computes and commits in a loop and never looks at its postmaster [X11].
+/// Starts a backend that commits in a loop and never checks whether its postmaster is alive.
 pub fn start_orphan_maker(socket_dir: &Path) -> (Child, i32) {
     try_sql(
         socket_dir,
@@ -385,7 +385,8 @@ pub fn start_orphan_maker(socket_dir: &Path) -> (Child, i32) {
     )
 }
 
-/// A session that runs `sql`; its backend is the one that `found_by` finds once it is at work.
+/// Starts a session that runs `sql`, and waits until the query `found_by` returns the pid of its
+/// backend.
 pub fn start_session(socket_dir: &Path, sql: &str, found_by: &str) -> (Child, i32) {
     let child = psql(socket_dir)
         .args(["-c", sql])
@@ -393,7 +394,7 @@ pub fn start_session(socket_dir: &Path, sql: &str, found_by: &str) -> (Child, i3
         .stderr(Stdio::null())
         .spawn()
         .expect("psql starts");
-    let backend = wait_until("the backend is at work", || {
+    let backend = wait_until("the backend is running", || {
         let found = try_sql(socket_dir, found_by)?;
         found
             .trim()
@@ -423,7 +424,7 @@ pub fn stop_postgres(connection: &mut GuardConnection, set_id: u64) {
 pub fn tool(program: &Path, args: &[&str], output: &Path) -> RunTool {
     RunTool {
         program: program.to_owned(),
-        args: args.iter().map(|it| (*it).to_owned()).collect(),
+        args: args.iter().map(|arg| (*arg).to_owned()).collect(),
         env: vec![
             ("PATH".into(), "/usr/bin:/bin".into()),
             ("LC_ALL".into(), "C".into()),
