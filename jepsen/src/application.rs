@@ -1,4 +1,4 @@
-//! Starts and judges the workload of the production-like fixture.
+//! Starts and checks the workload of the production-like fixture.
 
 use anyhow::Result;
 use cluster_tests::Cluster;
@@ -9,7 +9,7 @@ use crate::checker::{Mode, Verdict};
 /// Starts the workload if the cluster is the production-like fixture.
 ///
 /// # Errors
-/// A client does not work even without faults.
+/// A client makes no progress even without faults.
 pub fn start(cluster: &Cluster) -> Result<Option<Application>> {
     let Some(profile) = cluster.profile() else {
         return Ok(None);

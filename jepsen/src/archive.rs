@@ -1,5 +1,5 @@
-//! The repository at the end: a copy restored from it has every row that was acknowledged, whatever was done to the
-//! repository and to those who write to it.
+//! Checks that a restore from the repository contains every acknowledged row, whatever faults hit
+//! the repository or the archivers.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use cluster_tests::{Cluster, History};
 
 use crate::checker::{Finding, Verdict};
 
-/// Restores a copy of the newest state and looks for each acknowledged row.
+/// Restores the latest state to a standalone server and checks it for each acknowledged row.
 ///
 /// # Errors
-/// What was written last did not come into the repository, or no copy could be made.
+/// The latest WAL was not archived, or the restore failed.
 pub fn check(cluster: &Cluster, history: &History) -> Result<Verdict> {
     cluster.wait_archived()?;
     let copy = cluster.restore("judged", &["--latest"])?;
@@ -19,15 +19,15 @@ pub fn check(cluster: &Cluster, history: &History) -> Result<Verdict> {
     copy.remove()?;
     let mut found = BTreeSet::new();
     for line in &lines {
-        let (writer, number) = line.split_once(' ').context("two numbers")?;
+        let (writer, number) = line.split_once(' ').context("expected a writer and a row number")?;
         found.insert((writer.parse::<u32>()?, number.parse::<i64>()?));
     }
-    let looked_at = format!("{} rows of a restored copy", found.len());
-    let mut verdict = Verdict::new("archive", looked_at);
-    let is_gone = |row: &&cluster_tests::writer::Row| !found.contains(&(row.writer, row.number));
-    let gone: Vec<_> = history.rows.iter().filter(is_gone).collect();
-    if let Some(first) = gone.first() {
-        let name = format!("{} acknowledged rows are not in it", gone.len());
+    let summary = format!("{} rows in the restored copy", found.len());
+    let mut verdict = Verdict::new("archive", summary);
+    let is_missing = |row: &&cluster_tests::writer::Row| !found.contains(&(row.writer, row.number));
+    let missing: Vec<_> = history.rows.iter().filter(is_missing).collect();
+    if let Some(first) = missing.first() {
+        let name = format!("{} acknowledged rows are missing from the restored copy", missing.len());
         verdict
             .violations
             .push(Finding::new(&name, [format!("{first:?}")]));

@@ -1,4 +1,4 @@
-//! What a run is asked to do, and the command that says it.
+//! Command-line arguments, and the command that reproduces a run.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,71 +12,74 @@ use crate::coverage::{Asked, Least};
 use crate::nemesis::{Class, Fault, Menu};
 use crate::workload::{Choice, Manner};
 
-/// A host's disk. Unit: megabytes.
+/// Size of each host's disk, in megabytes.
 const DISK: u32 = 1500;
 
-/// Chaos with writers and faults.
+/// Inject random faults into a cluster under load and check the results.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask chaos")]
 pub struct Arguments {
-    /// Repeats a run.
+    /// Set the random seed; the same seed repeats a run.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// How long faults go on.
+    /// Inject faults for this many seconds.
     #[arg(long, default_value_t = 60)]
     pub seconds: u64,
-    /// Instead: how many faults; then enough rows and changes of the primary are demanded, too.
+    /// Inject this many faults instead, and require a matching number of rows and primary changes.
     #[arg(long, conflicts_with = "seconds")]
     pub rounds: Option<u32>,
-    /// `fast`, `lan` or `wan`.
+    /// Set the timing preset: `fast`, `lan` or `wan`.
     #[arg(long, default_value = "lan")]
     pub preset: String,
-    /// Durability mode of the cluster.
+    /// Set the cluster's durability mode.
     #[arg(long, value_enum, default_value = "sync")]
     pub mode: Mode,
-    /// Confirmations a commit needs.
+    /// Set the number of standbys that must acknowledge a commit.
     #[arg(long, default_value_t = 1)]
     pub k: u32,
-    /// In mode `strict`: never fewer.
+    /// Set the minimum number of synchronous standbys in `strict` mode.
     #[arg(long, default_value_t = 1)]
     pub k_min: u32,
-    /// Judge by what this mode promises instead of the cluster's own: shows that losses are found.
+    /// Check the guarantees of this mode instead of the cluster's own, to show that data loss is
+    /// detected.
     #[arg(long, value_enum)]
     pub judge_as: Option<Mode>,
     /// Use the production-like fixture and its workload, varied by the seed.
     #[arg(long, conflicts_with_all = ["instead", "router"])]
     pub production: bool,
-    /// PostgreSQL major version; by default the distribution's.
+    /// Select the PostgreSQL major version (default: the distribution's).
     #[arg(long)]
     pub major: Option<u32>,
-    /// Members with PostgreSQL.
+    /// Set the number of members that run PostgreSQL.
     #[arg(long, default_value_t = 3)]
     pub members: u8,
-    /// Witnesses.
+    /// Set the number of witnesses.
     #[arg(long, default_value_t = 0)]
     pub witnesses: u8,
-    /// What clients do; the set's writers always write, alone they are more.
+    /// Select the workload. The `set` writers always run, and there are more of them when they run
+    /// alone.
     #[arg(long, value_enum, default_value = "set")]
     pub workload: Choice,
-    /// How long, while nothing is broken, an acknowledged write may be missing on a standby.
+    /// Limit how long a standby may lack an acknowledged write while no fault is active.
     #[arg(long, default_value_t = 5000)]
     pub stale_bound_ms: u64,
-    /// Between the rows of a writer, and at least between other operations: several runs fit on a machine.
+    /// Pause this long between a writer's rows, and at least this long between other operations, to
+    /// reduce CPU load.
     #[arg(long, default_value_t = 5)]
     pub pause_ms: u64,
-    /// Some clients come through HAProxy.
+    /// Connect some clients through HAProxy.
     #[arg(long)]
     pub router: bool,
-    /// Where histories and verdicts go; by default below cargo's target folder.
+    /// Write histories and verdicts to this directory (default: under cargo's target directory).
     #[arg(long)]
     pub folder: Option<PathBuf>,
-    /// Runs nothing: judges the histories of this folder again.
+    /// Recheck the histories in this directory without starting a cluster.
     #[arg(long)]
     pub check: Option<PathBuf>,
-    /// Tries something else than us on the same hosts: what comes out clean, and what must not.
+    /// Test a control system with known results instead of Matriarch.
     #[arg(long = "control", value_enum)]
     pub instead: Option<Instead>,
-    /// What to choose faults from.
+    /// Select the set of faults to choose from.
     #[arg(
         long,
         value_enum,
@@ -84,18 +87,18 @@ pub struct Arguments {
         default_value_if("production", "true", "production")
     )]
     pub menu: Menu,
-    /// Only these faults.
+    /// Inject only these faults.
     #[arg(long, value_enum)]
     pub fault: Vec<Fault>,
 }
 
 impl Arguments {
-    /// How stale a standby may be.
+    /// The maximum staleness allowed on a standby.
     pub fn stale_bound(&self) -> Duration {
         Duration::from_millis(self.stale_bound_ms)
     }
 
-    /// How clients work.
+    /// The options shared by all workloads.
     pub fn manner(&self) -> Manner {
         Manner {
             seed: self.seed,
@@ -104,7 +107,7 @@ impl Arguments {
         }
     }
 
-    /// What runs instead of us, if anything.
+    /// The control system that replaces Matriarch, if any.
     pub fn control(&self) -> Option<Control> {
         self.instead.map(|instead| match (instead, self.mode) {
             (Instead::Plain, _) => Control::Plain,
@@ -113,7 +116,7 @@ impl Arguments {
         })
     }
 
-    /// The command that does the same again.
+    /// The command line that reproduces this run.
     pub fn repeat(&self) -> String {
         let Arguments {
             seed,
@@ -164,40 +167,40 @@ impl Arguments {
         text
     }
 
-    /// The cluster, with whatever the faults take.
+    /// The cluster to start, with the facilities that the selected faults need.
     pub fn wanted(&self) -> Wanted {
-        let mut wanted = Wanted::new("chaos")
+        let mut spec = Wanted::new("chaos")
             .preset(&self.preset)
             .members(self.members, self.witnesses)
             .mode(self.mode.word());
-        wanted.major = self.major;
+        spec.major = self.major;
         match self.control() {
-            Some(Control::Plain) => return wanted.members(1, 0).control(Control::Plain),
-            Some(control) => return wanted.control(control),
+            Some(Control::Plain) => return spec.members(1, 0).control(Control::Plain),
+            Some(control) => return spec.control(control),
             None => {}
         }
         for class in self.menu().iter().map(|fault| fault.class()) {
-            wanted = match class {
-                Class::Disk | Class::Power => wanted.host_disks(DISK),
-                Class::Archive => wanted.repository_disk(),
-                Class::Store => wanted.object_store(),
-                Class::Clock => wanted.own_clocks(),
-                _ => wanted,
+            spec = match class {
+                Class::Disk | Class::Power => spec.host_disks(DISK),
+                Class::Archive => spec.repository_disk(),
+                Class::Store => spec.object_store(),
+                Class::Clock => spec.own_clocks(),
+                _ => spec,
             };
         }
         if self.production {
-            wanted = wanted.production(Profile::from_seed(self.seed));
+            spec = spec.production(Profile::from_seed(self.seed));
         }
         match self.mode {
-            Mode::Async => wanted,
-            Mode::Sync => wanted.setting(&format!("k = {}", self.k)),
-            Mode::Strict => wanted
+            Mode::Async => spec,
+            Mode::Sync => spec.setting(&format!("k = {}", self.k)),
+            Mode::Strict => spec
                 .setting(&format!("k = {}", self.k))
                 .setting(&format!("k_min = {}", self.k_min)),
         }
     }
 
-    /// Faults to choose from.
+    /// The faults to choose from.
     pub fn menu(&self) -> Vec<Fault> {
         if !self.fault.is_empty() {
             return self.fault.clone();
@@ -208,32 +211,32 @@ impl Arguments {
         }
     }
 
-    /// What has to happen for the run to mean anything.
+    /// The minimum activity required for the run to pass.
     pub fn least(&self) -> Least {
-        let mut least = match self.rounds {
+        let mut minimums = match self.rounds {
             Some(rounds) => Least::of_rounds(rounds as usize),
             None => Least::of_time(),
         };
-        least.asked = match self.fault.is_empty() {
+        minimums.asked = match self.fault.is_empty() {
             true => Asked::Menu(self.menu()),
             false => Asked::Named(self.fault.clone()),
         };
         if self.instead.is_some() {
-            least.changes = 0;
+            minimums.changes = 0;
         }
         match self.workload {
-            Choice::Set if !self.production => least,
-            _ => least.with_others(),
+            Choice::Set if !self.production => minimums,
+            _ => minimums.with_others(),
         }
     }
 }
 
-/// What is tried instead of us.
+/// A system tested instead of Matriarch, to validate the suite itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Instead {
-    /// One PostgreSQL that is started again after each loss.
+    /// A single PostgreSQL server, restarted after each fault.
     Plain,
-    /// Patroni with etcd. In mode `async` it must be seen to lose rows and to have two primaries.
+    /// Patroni with etcd. In `async` mode the run must detect lost rows and split-brain.
     Patroni,
 }
 
@@ -254,7 +257,7 @@ impl Instead {
     }
 }
 
-/// As it is written on the command line.
+/// The value's name on the command line.
 pub fn word(value: &impl ValueEnum) -> String {
     let possible = value.to_possible_value();
     possible.map_or_else(String::new, |value| value.get_name().to_owned())

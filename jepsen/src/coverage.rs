@@ -1,38 +1,38 @@
-//! What a run has to have done to mean anything: every class of fault that was asked for, and enough rows.
+//! The minimum activity that a run needs to pass: every requested fault class, and enough writes.
 
 use std::collections::BTreeSet;
 
 use crate::nemesis::{Blow, Fault};
 
-/// The least that must happen for a run to mean anything.
+/// The minimum activity required for a run to pass.
 #[derive(Clone, Debug, Default)]
 pub struct Least {
-    /// Faults.
+    /// Injected faults.
     pub faults: usize,
     /// Acknowledged rows.
     pub rows: usize,
-    /// Changes of the primary.
+    /// Primary changes.
     pub changes: usize,
-    /// Operations that took effect, in each workload beside the set.
+    /// Successful operations in each workload other than `set`.
     pub operations: usize,
-    /// What was asked for.
+    /// Faults that must occur.
     pub asked: Asked,
 }
 
-/// Faults that were asked for.
+/// The faults requested on the command line.
 #[derive(Clone, Debug, Default)]
 pub enum Asked {
-    /// No particular ones.
+    /// No particular fault is required.
     #[default]
     Any,
-    /// A menu: each class on it has to occur.
+    /// Every class in the menu must occur.
     Menu(Vec<Fault>),
-    /// By name: each has to occur.
+    /// Every listed fault must occur.
     Named(Vec<Fault>),
 }
 
 impl Least {
-    /// Of a run of some time.
+    /// The minimums for a time-limited run.
     pub fn of_time() -> Self {
         Self {
             faults: 3,
@@ -43,7 +43,8 @@ impl Least {
         }
     }
 
-    /// Of a campaign: a change of the primary every third round, and 500 rows a round (100 000 in 200).
+    /// The minimums for a run of `rounds` faults: 500 rows per round and a primary change every
+    /// third round.
     pub fn of_rounds(rounds: usize) -> Self {
         Self {
             faults: rounds,
@@ -54,7 +55,8 @@ impl Least {
         }
     }
 
-    /// Where the set's few writers share the machine with other clients.
+    /// Lowers the row minimum for runs in which fewer `set` writers share the machine with other
+    /// clients.
     pub fn with_others(mut self) -> Self {
         self.rows /= 5;
         self
@@ -62,21 +64,21 @@ impl Least {
 }
 
 impl Asked {
-    /// What was asked for and did not take place. A run of fewer faults than there are classes cannot have
-    /// had them all: then each fault has to have been of another class.
-    pub fn missing(&self, blows: &[Blow]) -> Vec<String> {
-        let hit = || blows.iter().filter(|blow| blow.has_hit());
+    /// Lists the requested faults or classes that did not occur. If the run had fewer faults than
+    /// the menu has classes, it is enough that each fault was of a different class.
+    pub fn missing(&self, injections: &[Blow]) -> Vec<String> {
+        let hit = || injections.iter().filter(|injection| injection.has_hit());
         match self {
             Asked::Any => Vec::new(),
             Asked::Named(faults) => {
-                let has_hit = |fault: &&Fault| hit().any(|blow| blow.fault == **fault);
+                let has_hit = |fault: &&Fault| hit().any(|injection| injection.fault == **fault);
                 let missing = faults.iter().filter(|fault| !has_hit(fault));
                 missing.map(|fault| format!("{fault:?}")).collect()
             }
             Asked::Menu(faults) => {
                 let classes: BTreeSet<_> = faults.iter().map(|fault| fault.class()).collect();
-                let seen: BTreeSet<_> = hit().map(|blow| blow.fault.class()).collect();
-                if seen.len() >= classes.len().min(blows.len()) {
+                let seen: BTreeSet<_> = hit().map(|injection| injection.fault.class()).collect();
+                if seen.len() >= classes.len().min(injections.len()) {
                     return Vec::new();
                 }
                 let missing = classes.difference(&seen);
@@ -108,22 +110,22 @@ mod tests {
 
     #[test]
     fn a_fault_that_missed_is_none() {
-        let asked = Asked::Named(vec![Fault::KillHost, Fault::Mute]);
+        let requested = Asked::Named(vec![Fault::KillHost, Fault::Mute]);
         let hit = [blow(Fault::KillHost, None), blow(Fault::Mute, None)];
-        assert!(asked.missing(&hit).is_empty());
+        assert!(requested.missing(&hit).is_empty());
         let missed = [
             blow(Fault::KillHost, None),
             blow(Fault::Mute, Some("no packet")),
         ];
-        assert_eq!(asked.missing(&missed), ["Mute"]);
+        assert_eq!(requested.missing(&missed), ["Mute"]);
     }
 
     #[test]
     fn each_class_of_a_menu_has_to_occur_as_far_as_there_were_faults() {
-        let asked = Asked::Menu(vec![Fault::KillHost, Fault::KillGuard, Fault::Mute]);
+        let requested = Asked::Menu(vec![Fault::KillHost, Fault::KillGuard, Fault::Mute]);
         let kill = || blow(Fault::KillHost, None);
-        assert!(asked.missing(&[kill()]).is_empty());
-        assert_eq!(asked.missing(&[kill(), kill()]), ["Cut"]);
-        assert!(asked.missing(&[kill(), blow(Fault::Mute, None)]).is_empty());
+        assert!(requested.missing(&[kill()]).is_empty());
+        assert_eq!(requested.missing(&[kill(), kill()]), ["Cut"]);
+        assert!(requested.missing(&[kill(), blow(Fault::Mute, None)]).is_empty());
     }
 }

@@ -1,7 +1,9 @@
-//! Chaos: writers, random faults, and a judgement of what was acknowledged. A run is repeated by its
-//! seed: the same faults on the same roles in the same order, as far as real processes allow.
+//! Jepsen-style chaos test: injects random faults under load and checks the acknowledged
+//! operations. A seed reproduces the same faults on the same roles in the same order, as far as
+//! real processes allow.
 //!
-//! Phases: calm, faults under load, heal, recovery within a limit, final reads on every member.
+//! A run warms up, injects faults, heals them, waits for recovery, and finally reads from every
+//! member.
 
 mod application;
 mod archive;
@@ -50,7 +52,7 @@ fn main() -> ExitCode {
                 ExitCode::FAILURE
             }
         }
-        // Never a pass: see OUTCOMES.md.
+        // A harness failure is never a pass; see OUTCOMES.md.
         Err(error) => {
             eprintln!("harness failure: {error:#}\nrepeat: {}", arguments.repeat());
             ExitCode::from(2)
@@ -58,63 +60,63 @@ fn main() -> ExitCode {
     }
 }
 
-/// What was done to a cluster, and what was seen meanwhile.
+/// The results of the fault injection phase.
 struct Done {
     blows: Vec<Blow>,
-    /// What must not be.
+    /// Violations observed during the rounds.
     seen: Vec<String>,
     soak: Soak,
 }
 
-/// Faults, one after the other.
+/// Runs rounds of faults until the time or round limit is reached.
 fn break_things(
     arguments: &Arguments,
     cluster: &mut Cluster,
     workload: &Workloads,
     application: Option<&Application>,
 ) -> Result<Done> {
-    let mut chance = StdRng::seed_from_u64(arguments.seed);
-    let mut deck = Deck::new(arguments.menu());
+    let mut rng = StdRng::seed_from_u64(arguments.seed);
+    let mut queue = Deck::new(arguments.menu());
     let round = Round {
         mode: arguments.mode,
         k: arguments.k,
         workload,
         control: arguments.control(),
     };
-    let mut soak = Soak::begin(cluster);
-    let (began, mut blows, mut seen) = (clock(), Vec::new(), Vec::new());
-    let is_over = |blows: usize| match arguments.rounds {
-        Some(rounds) => blows >= rounds as usize,
+    let mut usage = Soak::begin(cluster);
+    let (began, mut injections, mut violations) = (clock(), Vec::new(), Vec::new());
+    let is_over = |injections: usize| match arguments.rounds {
+        Some(rounds) => injections >= rounds as usize,
         None => clock() - began >= Duration::from_secs(arguments.seconds),
     };
-    while !is_over(blows.len()) {
-        let (done, odd) = nemesis::strike(cluster, &round, &mut deck, &mut chance)?;
-        for blow in done {
-            let (at, number) = ((blow.at - began).as_secs_f64(), blows.len() + 1);
-            eprintln!("{at:7.2} s  {number}: {blow}; {} rows", workload.count());
-            blows.push(blow);
+    while !is_over(injections.len()) {
+        let (done, found) = nemesis::strike(cluster, &round, &mut queue, &mut rng)?;
+        for injection in done {
+            let (at, number) = ((injection.at - began).as_secs_f64(), injections.len() + 1);
+            eprintln!("{at:7.2} s  {number}: {injection}; {} rows", workload.count());
+            injections.push(injection);
         }
-        for text in &odd {
+        for text in &found {
             eprintln!("           {text}");
         }
-        seen.extend(odd);
-        soak.look(cluster);
+        violations.extend(found);
+        usage.look(cluster);
         if let Some(Err(error)) = application.map(|running| running.replace_lost_slot(cluster)) {
             // The next round retries, and the final check requires a working consumer.
             eprintln!("           could not check the logical slot: {error:#}");
         }
     }
-    Ok(Done { blows, seen, soak })
+    Ok(Done { blows: injections, seen: violations, soak: usage })
 }
 
 fn run(arguments: &Arguments) -> Result<Report> {
-    let mut cluster = arguments.wanted().start().context("start the cluster")?;
+    let mut cluster = arguments.wanted().start().context("could not start the cluster")?;
     let versions = results::versions(&cluster, arguments.control())?;
     let application = application::start(&cluster)?;
     let workload = Workloads::start(&cluster, arguments.workload, arguments.manner())?;
-    wait_until("calm work", Duration::from_secs(60), || {
+    wait_until("the workloads to warm up", Duration::from_secs(60), || {
         match (workload.count(), workload.least_ok()) {
-            (rows, least) if rows > 500 && least.is_none_or(|it| it > 20) => Ok(()),
+            (rows, least) if rows > 500 && least.is_none_or(|count| count > 20) => Ok(()),
             (rows, least) => Err(format!("{rows} rows, {least:?} operations")),
         }
     })?;
@@ -122,33 +124,33 @@ fn run(arguments: &Arguments) -> Result<Report> {
     if has_archive {
         cluster.ctl(&["backup", "create"])?;
     }
-    let calm = clock();
-    let Done { blows, seen, soak } =
+    let warmed_up = clock();
+    let Done { blows: injections, seen: violations, soak: usage } =
         break_things(arguments, &mut cluster, &workload, application.as_ref())?;
-    let broken_for = clock() - calm;
+    let broken_for = clock() - warmed_up;
     nemesis::heal_all(&mut cluster)?;
     let healed = clock();
     let primary = cluster.wait_healthy(Duration::from_secs(90));
     let recovery = clock() - healed;
-    let judged_as = arguments.judge_as.unwrap_or(arguments.mode);
-    let audited = application.map(|running| application::check(running, &cluster, judged_as));
+    let mode = arguments.judge_as.unwrap_or(arguments.mode);
+    let audited = application.map(|running| application::check(running, &cluster, mode));
     let least_ok = workload.least_ok();
     let recorded = workload.stop(&cluster, primary.as_ref().ok().copied())?;
-    let nemesis: Vec<_> = blows.iter().flat_map(|blow| blow.events()).collect();
+    let nemesis: Vec<_> = injections.iter().flat_map(|injection| injection.events()).collect();
     let folder = results::folder(arguments)?;
     folder.write_histories(&recorded.histories, &nemesis)?;
     let (set, least) = (&recorded.set, arguments.least());
-    let mut report = Report::new(arguments.repeat(), blows, set, recovery, least);
+    let mut report = Report::new(arguments.repeat(), injections, set, recovery, least);
     report.operations = least_ok;
     report.broken_for = broken_for;
     report.must_fail = arguments.control() == Some(Control::Patroni);
     if arguments.instead.is_none() {
-        let (held, too_much) = soak.end();
-        report.note(held.clone());
-        report.held = held;
-        too_much.into_iter().for_each(|text| report.violation(text));
+        let (summary, excess) = usage.end();
+        report.note(summary.clone());
+        report.held = summary;
+        excess.into_iter().for_each(|text| report.violation(text));
     }
-    seen.into_iter().for_each(|text| report.violation(text));
+    violations.into_iter().for_each(|text| report.violation(text));
     if let Some((verdict, profile)) = audited.zip(cluster.profile()) {
         report.add(verdict);
         report.note(format!("{profile:?}"));
@@ -156,21 +158,22 @@ fn run(arguments: &Arguments) -> Result<Report> {
     checker::judge_reigns(&cluster, set, &mut report);
     match primary {
         Err(error) => {
-            report.violation(format!("not healthy again after all was healed: {error:#}"));
-            // Not all members can be compared; what the one that serves lacks is lost all the same.
-            if let [serves] = cluster.primaries()[..] {
-                report.missing = cluster.missing(serves, set)?.len();
+            report.violation(format!("the cluster did not recover after all faults were healed: {error:#}"));
+            // The members cannot all be compared, but rows missing on the primary still count as
+            // lost.
+            if let [sole] = cluster.primaries()[..] {
+                report.missing = cluster.missing(sole, set)?.len();
             }
         }
-        Ok(primary) => checker::judge_members(judged_as, &cluster, primary, set, &mut report)?,
+        Ok(primary) => checker::judge_members(mode, &cluster, primary, set, &mut report)?,
     }
-    if has_archive && judged_as != Mode::Async {
+    if has_archive && mode != Mode::Async {
         report.add(archive::check(&cluster, set)?);
     }
-    let staleness = Staleness::outside(arguments.stale_bound(), calm, healed + recovery);
+    let staleness = Staleness::outside(arguments.stale_bound(), warmed_up, healed + recovery);
     for (name, events) in &recorded.histories {
         let verdict = checker::judge_history(name, events, &staleness);
-        let is_forgiven = checker::is_forgiven(judged_as, name, set.timelines().len());
+        let is_forgiven = checker::is_forgiven(mode, name, set.timelines().len());
         match verdict {
             Some(verdict) if is_forgiven => report.add(verdict.forgiven()),
             Some(verdict) => report.add(verdict),

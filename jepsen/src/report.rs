@@ -1,4 +1,4 @@
-//! The verdict, with the shortest evidence.
+//! The report of a run: statistics, verdicts and overall result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,12 +11,12 @@ use crate::checker::Verdict;
 use crate::coverage::Least;
 use crate::nemesis::Blow;
 
-/// What a run showed.
+/// The results of a run.
 #[derive(Debug)]
 pub struct Report {
     repeat: String,
     blows: Vec<Blow>,
-    /// Of each blow: see [`outages`].
+    /// The outage after each fault; see [`outages`].
     outages: Vec<Duration>,
     rows: usize,
     unknown: usize,
@@ -26,17 +26,17 @@ pub struct Report {
     least: Least,
     recovery: Duration,
     longest_outage: Duration,
-    /// Acknowledged rows the cluster no longer has.
+    /// The number of acknowledged rows that were lost.
     pub missing: usize,
-    /// Time during which two primaries acknowledged.
+    /// The longest time during which two primaries acknowledged writes.
     pub overlap: Duration,
-    /// For how long things were broken and repaired.
+    /// The duration of the fault injection phase.
     pub broken_for: Duration,
-    /// What our daemons held at most.
+    /// A summary of the daemons' peak resource usage.
     pub held: String,
-    /// Of the workload with the fewest; none if there is none beside the set.
+    /// The successful operations of the least active workload other than `set`, if there is one.
     pub operations: Option<usize>,
-    /// What is tried instead of us is known to lose rows and to have two primaries.
+    /// Whether a control system is being tested that must show lost rows and split-brain.
     pub must_fail: bool,
     verdicts: Vec<Verdict>,
     violations: Vec<String>,
@@ -44,27 +44,27 @@ pub struct Report {
 }
 
 impl Report {
-    /// Of a run that is over.
+    /// Creates the report of a finished run.
     pub fn new(
         repeat: String,
-        blows: Vec<Blow>,
+        injections: Vec<Blow>,
         history: &History,
         recovery: Duration,
-        least: Least,
+        minimums: Least,
     ) -> Self {
         let ends = history.rows.first().zip(history.rows.last());
         let outage =
             ends.map(|(first, last)| history.outage(first.acknowledged, last.acknowledged));
         Self {
             repeat,
-            outages: outages(&blows, history),
-            blows,
+            outages: outages(&injections, history),
+            blows: injections,
             rows: history.rows.len(),
             unknown: history.unknown.len(),
             cancelled: history.cancelled,
             reigns: history.timelines().len(),
             changes: history.changes_of_primary(),
-            least,
+            least: minimums,
             recovery,
             longest_outage: outage.unwrap_or_default(),
             missing: 0,
@@ -79,65 +79,65 @@ impl Report {
         }
     }
 
-    /// What became of a property.
+    /// Adds the verdict on a property.
     pub fn add(&mut self, verdict: Verdict) {
         self.verdicts.push(verdict);
     }
 
-    /// What was done to the cluster.
+    /// The injected faults.
     pub fn blows(&self) -> &[Blow] {
         &self.blows
     }
 
-    /// The same, each with the longest time after it in which nobody could write.
+    /// The injected faults, each with the longest write outage that followed it.
     pub fn outages(&self) -> impl Iterator<Item = (&Blow, Duration)> {
         self.blows.iter().zip(self.outages.iter().copied())
     }
 
-    /// Violations and remarks that belong to no single property.
+    /// Violations and notes that belong to no single property.
     pub fn remarks(&self) -> Vec<(&'static str, String)> {
-        let violations = self.violations.iter().map(|it| ("violation", it.clone()));
-        let notes = self.notes.iter().map(|it| ("note", it.clone()));
-        let little = (!self.is_covered()).then(|| ("coverage", self.demanded()));
-        violations.chain(little).chain(notes).collect()
+        let violations = self.violations.iter().map(|text| ("violation", text.clone()));
+        let notes = self.notes.iter().map(|text| ("note", text.clone()));
+        let coverage = (!self.is_covered()).then(|| ("coverage", self.demanded()));
+        violations.chain(coverage).chain(notes).collect()
     }
 
-    /// In a few words.
+    /// The overall result as text.
     pub fn outcome(&self) -> &'static str {
         match (self.must_fail, self.is_good()) {
             (false, true) => "good",
             (false, false) => "BAD",
-            (true, true) => "good: what is known to lose rows was seen to lose them",
+            (true, true) => "good: the control's expected data loss was detected",
             (true, false) => {
-                "BAD: what is known to lose rows and to have two primaries was not seen to"
+                "BAD: the control's expected data loss and split-brain were not detected"
             }
         }
     }
 
-    /// The run in figures.
+    /// The main statistics as text.
     pub fn facts(&self) -> Vec<String> {
-        let on_primary = self.blows.iter().filter(|blow| blow.was_primary).count();
+        let on_primary = self.blows.iter().filter(|injection| injection.was_primary).count();
         vec![
             format!(
                 "{} faults, {on_primary} of them on a primary",
                 self.blows.len()
             ),
-            format!("{} changes of the primary", self.changes),
+            format!("{} primary changes", self.changes),
             format!("{} acknowledged rows, {} missing", self.rows, self.missing),
             format!("{} ms with two primaries", self.overlap.as_millis()),
             format!(
-                "longest time without a write {:.2} s",
+                "longest write outage {:.2} s",
                 self.longest_outage.as_secs_f64()
             ),
         ]
     }
 
-    /// The same for programs.
+    /// The statistics as JSON.
     pub fn figures(&self) -> Value {
-        let hit: Vec<(&Blow, Duration)> = self.outages().filter(|(it, _)| it.has_hit()).collect();
+        let hit: Vec<(&Blow, Duration)> = self.outages().filter(|(entry, _)| entry.has_hit()).collect();
         let mut outages: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-        for (blow, outage) in &hit {
-            let of_kind = outages.entry(format!("{:?}", blow.fault)).or_default();
+        for (injection, outage) in &hit {
+            let of_kind = outages.entry(format!("{:?}", injection.fault)).or_default();
             of_kind.push(in_hundredths(*outage));
         }
         let kinds: BTreeSet<&String> = outages.keys().collect();
@@ -156,92 +156,94 @@ impl Report {
     }
 
     fn demanded(&self) -> String {
-        let least = &self.least;
+        let minimums = &self.least;
         let missing = match &self.never_done()[..] {
             [] => String::new(),
-            faults => format!("; never done: {}", faults.join(", ")),
+            faults => format!("; never injected: {}", faults.join(", ")),
         };
         format!(
-            "too little happened: at least {} faults, {} rows, {} changes of the primary, and {} operations \
-             in each workload ({:?} in the least busy){missing}",
-            least.faults, least.rows, least.changes, least.operations, self.operations
+            "insufficient coverage: expected at least {} faults, {} rows, {} primary changes \
+             and {} operations per workload ({:?} in the least active){missing}",
+            minimums.faults, minimums.rows, minimums.changes, minimums.operations, self.operations
         )
     }
 
-    /// The command that repeats the run.
+    /// The command that reproduces the run.
     pub fn repeat(&self) -> &str {
         &self.repeat
     }
 
-    /// All properties so far.
+    /// The verdicts added so far.
     pub fn verdicts(&self) -> &[Verdict] {
         &self.verdicts
     }
 
-    /// Something that must not be.
+    /// Records a violation that belongs to no single property.
     pub fn violation(&mut self, text: String) {
         self.violations.push(text);
     }
 
-    /// Something worth a look.
+    /// Records a note that does not affect the result.
     pub fn note(&mut self, text: String) {
         self.notes.push(text);
     }
 
-    /// Each fault that was done: how often, to whom, and how often it missed.
+    /// One line per kind of fault, with its count, targets and misses.
     fn coverage(&self) -> Vec<String> {
         let mut kinds: BTreeMap<String, Vec<&Blow>> = BTreeMap::new();
-        for blow in &self.blows {
-            let kind = format!("{:?}", blow.fault);
-            kinds.entry(kind).or_default().push(blow);
+        for injection in &self.blows {
+            let kind = format!("{:?}", injection.fault);
+            kinds.entry(kind).or_default().push(injection);
         }
-        let line = |(kind, blows): (String, Vec<&Blow>)| {
-            let count = |is_it: fn(&Blow) -> bool| blows.iter().filter(|it| is_it(it)).count();
+        let line = |(kind, injections): (String, Vec<&Blow>)| {
+            let count = |predicate: fn(&Blow) -> bool| injections.iter().filter(|entry| predicate(entry)).count();
             format!(
-                "{kind:<20} {:>3} times, {} on the primary, {} on the leader, {} held, {} with another, {} missed",
+                "{kind:<20} {:>3} times, {} on the primary, {} on the leader, {} held, {} \
+                 overlapping, {} missed",
                 count(Blow::has_hit),
-                count(|it| it.was_primary),
-                count(|it| it.was_leader),
-                count(|it| it.was_held),
-                count(|it| it.was_second),
-                count(|it| !it.has_hit())
+                count(|entry| entry.was_primary),
+                count(|entry| entry.was_leader),
+                count(|entry| entry.was_held),
+                count(|entry| entry.was_second),
+                count(|entry| !entry.has_hit())
             )
         };
         kinds.into_iter().map(line).collect()
     }
 
-    /// What was asked for and did not take place.
+    /// The requested faults that did not occur.
     pub fn never_done(&self) -> Vec<String> {
         self.least.asked.missing(&self.blows)
     }
 
     fn is_covered(&self) -> bool {
-        let least = &self.least;
-        let is_busy = self.operations.is_none_or(|it| it >= least.operations);
-        let is_struck = self.blows.len() >= least.faults && self.changes >= least.changes;
-        is_busy && is_struck && self.rows >= least.rows && self.never_done().is_empty()
+        let minimums = &self.least;
+        let is_busy = self.operations.is_none_or(|count| count >= minimums.operations);
+        let has_enough_faults = self.blows.len() >= minimums.faults && self.changes >= minimums.changes;
+        is_busy && has_enough_faults && self.rows >= minimums.rows && self.never_done().is_empty()
     }
 
-    /// No violation, nothing left unknown, and enough happened. What is known to fail is seen to fail.
+    /// Whether the run passed: no violations, no inconclusive checks and sufficient coverage. A
+    /// control that must fail passes if its failures were detected.
     pub fn is_good(&self) -> bool {
         if self.must_fail {
             return self.missing > 0 && !self.overlap.is_zero() && self.is_covered();
         }
-        let is_proven = self.verdicts.iter().all(Verdict::is_good);
-        self.violations.is_empty() && is_proven && self.is_covered()
+        let all_hold = self.verdicts.iter().all(Verdict::is_good);
+        self.violations.is_empty() && all_hold && self.is_covered()
     }
 }
 
-/// Of each fault, the longest gap between acknowledged rows from its beginning until the next fault.
-fn outages(blows: &[Blow], history: &History) -> Vec<Duration> {
-    let of = |blow: &Blow| {
-        let later = blows.iter().map(|it| it.at);
-        let next = later.filter(|at| *at > blow.at).min();
+/// For each fault, the longest gap between acknowledged rows from its start until the next fault.
+fn outages(injections: &[Blow], history: &History) -> Vec<Duration> {
+    let outage_after = |injection: &Blow| {
+        let later = injections.iter().map(|entry| entry.at);
+        let next = later.filter(|at| *at > injection.at).min();
         let last = history.rows.last().map(|row| row.acknowledged);
-        let end = next.or(last).unwrap_or(blow.at + blow.lasted);
-        history.outage(blow.at, end.max(blow.at))
+        let end = next.or(last).unwrap_or(injection.at + injection.lasted);
+        history.outage(injection.at, end.max(injection.at))
     };
-    blows.iter().map(of).collect()
+    injections.iter().map(outage_after).collect()
 }
 
 fn in_hundredths(time: Duration) -> f64 {
@@ -250,19 +252,20 @@ fn in_hundredths(time: Duration) -> f64 {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let on_primary = self.blows.iter().filter(|blow| blow.was_primary).count();
-        let held = self.blows.iter().filter(|blow| blow.was_held).count();
+        let on_primary = self.blows.iter().filter(|injection| injection.was_primary).count();
+        let held = self.blows.iter().filter(|injection| injection.was_held).count();
         writeln!(
             f,
-            "faults: {} ({on_primary} on a primary, {held} held until rows came in), reigns: {}, changes \
-             of the primary: {}",
+            "faults: {} ({on_primary} on a primary, {held} held until writes resumed), \
+             epochs: {}, primary changes: {}",
             self.blows.len(),
             self.reigns,
             self.changes
         )?;
         writeln!(
             f,
-            "rows acknowledged: {}, without an answer: {} ({} of them with a cancelled wait)",
+            "rows acknowledged: {}, with an unknown outcome: {} ({} of them with a cancelled \
+             wait)",
             self.rows, self.unknown, self.cancelled
         )?;
         writeln!(f, "acknowledged rows missing: {}", self.missing)?;
@@ -273,12 +276,12 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "longest time without a write: {:.2} s",
+            "longest write outage: {:.2} s",
             self.longest_outage.as_secs_f64()
         )?;
         writeln!(
             f,
-            "healthy after the last repair: {:.2} s",
+            "recovery time after the last fault: {:.2} s",
             self.recovery.as_secs_f64()
         )?;
         for line in self.coverage() {
@@ -298,7 +301,7 @@ impl fmt::Display for Report {
                 f,
                 "{}",
                 self.demanded()
-                    .replacen("too little happened", "TOO LITTLE HAPPENED", 1)
+                    .replacen("insufficient coverage", "INSUFFICIENT COVERAGE", 1)
             )?;
         }
         write!(f, "{}; repeat: {}", self.outcome(), self.repeat)
@@ -313,12 +316,12 @@ mod tests {
     #[test]
     fn what_must_fail_and_does_not_is_not_good() {
         let history = History::default();
-        let least = Least::of_rounds(0);
-        let mut report = Report::new(String::new(), Vec::new(), &history, Duration::ZERO, least);
+        let minimums = Least::of_rounds(0);
+        let mut report = Report::new(String::new(), Vec::new(), &history, Duration::ZERO, minimums);
         report.must_fail = true;
         assert!(!report.is_good());
         report.missing = 1;
-        assert!(!report.is_good(), "no second primary was seen");
+        assert!(!report.is_good(), "split-brain was not detected");
         report.overlap = Duration::from_millis(1);
         assert!(report.is_good());
     }
@@ -327,35 +330,35 @@ mod tests {
     fn a_campaign_without_changes_of_the_primary_is_not_good() {
         let history = History::default();
         let report =
-            |least| Report::new(String::new(), Vec::new(), &history, Duration::ZERO, least);
+            |minimums| Report::new(String::new(), Vec::new(), &history, Duration::ZERO, minimums);
         assert!(report(Least::of_rounds(0)).is_good());
-        let least = Least {
+        let minimums = Least {
             changes: 1,
             ..Least::of_rounds(0)
         };
-        let report = report(least);
-        assert!(!report.is_good() && report.to_string().contains("TOO LITTLE HAPPENED"));
+        let report = report(minimums);
+        assert!(!report.is_good() && report.to_string().contains("INSUFFICIENT COVERAGE"));
     }
 
     #[test]
     fn a_violated_and_an_unknown_property_are_not_good() {
         let history = History::default();
-        let of = |verdict| {
-            let least = Least::of_rounds(0);
+        let report_with = |verdict| {
+            let minimums = Least::of_rounds(0);
             let mut report =
-                Report::new(String::new(), Vec::new(), &history, Duration::ZERO, least);
+                Report::new(String::new(), Vec::new(), &history, Duration::ZERO, minimums);
             report.add(verdict);
             report
         };
-        assert!(of(Verdict::new("bank", String::new())).is_good());
+        assert!(report_with(Verdict::new("bank", String::new())).is_good());
         let mut violated = Verdict::new("bank", String::new());
         violated.violations.push(Finding::new("wrong-total", []));
-        assert!(of(violated.clone().forgiven()).is_good());
-        let report = of(violated);
+        assert!(report_with(violated.clone().forgiven()).is_good());
+        let report = report_with(violated);
         assert!(!report.is_good() && report.to_string().contains("bank: VIOLATED"));
         let mut unknown = Verdict::new("register", String::new());
         unknown.unknown.push("too long".to_owned());
-        assert!(!of(unknown.clone()).is_good());
-        assert!(of(unknown.forgiven()).is_good(), "nothing was promised");
+        assert!(!report_with(unknown.clone()).is_good());
+        assert!(report_with(unknown.forgiven()).is_good(), "the property is not guaranteed");
     }
 }

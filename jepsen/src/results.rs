@@ -1,4 +1,4 @@
-//! What a run leaves: its folder with histories, seed, versions and verdicts; and judging one again.
+//! Writes the results of a run, and rechecks recorded histories.
 
 use std::fs;
 use std::path::Path;
@@ -15,16 +15,16 @@ use crate::checker::{Staleness, Verdict, judge_history};
 use crate::history::{Event, Folder};
 use crate::page::Page;
 
-/// Makes the run's folder.
+/// Creates the run's output directory.
 ///
 /// # Errors
-/// It cannot be made.
+/// The directory cannot be created.
 pub fn folder(arguments: &Arguments) -> Result<Folder> {
     let mut name = format!(
         "{}{}-{}-{}",
         arguments
             .instead
-            .map_or(String::new(), |it| format!("{}-", word(&it))),
+            .map_or(String::new(), |control| format!("{}-", word(&control))),
         arguments.mode.word(),
         word(&arguments.workload),
         arguments.seed
@@ -39,10 +39,10 @@ pub fn folder(arguments: &Arguments) -> Result<Folder> {
     Folder::make(&given.unwrap_or_else(|| target_folder().join("chaos").join(name)))
 }
 
-/// Versions of what was tested.
+/// Returns the versions of the tested software.
 ///
 /// # Errors
-/// It was not to be asked.
+/// A version could not be queried.
 pub fn versions(cluster: &Cluster, control: Option<Control>) -> Result<Value> {
     let primary = cluster.wait_primary(cluster_tests::PATIENCE)?;
     let postgres = cluster.sql(primary, "SELECT version()")?.concat();
@@ -50,10 +50,10 @@ pub fn versions(cluster: &Cluster, control: Option<Control>) -> Result<Value> {
         return Ok(json!({ "instead of us": control.version()?, "postgresql": postgres }));
     }
     let program = ours("clusterd")?;
-    let answer = std::process::Command::new(program)
+    let output = std::process::Command::new(program)
         .arg("--version")
         .output();
-    let clusterd = String::from_utf8_lossy(&answer.context("ask clusterd for its version")?.stdout)
+    let clusterd = String::from_utf8_lossy(&output.context("could not run clusterd --version")?.stdout)
         .trim()
         .to_owned();
     Ok(json!({ "clusterd": clusterd, "postgresql": postgres }))
@@ -62,17 +62,17 @@ pub fn versions(cluster: &Cluster, control: Option<Control>) -> Result<Value> {
 /// Writes `run.json`, `report.txt` and `report.html`.
 ///
 /// # Errors
-/// They cannot be written.
+/// A file cannot be written.
 pub fn write(folder: &Folder, page: &Page) -> Result<()> {
     let report = page.report;
-    let verdict = |it: &Verdict| {
+    let verdict = |result: &Verdict| {
         json!({
-            "property": it.property,
-            "holds": it.is_good(),
-            "looked_at": it.looked_at,
-            "violations": it.violations.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "allowed": it.allowed.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "unknown": it.unknown,
+            "property": result.property,
+            "holds": result.is_good(),
+            "looked_at": result.looked_at,
+            "violations": result.violations.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "allowed": result.allowed.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "unknown": result.unknown,
         })
     };
     let run = json!({
@@ -90,7 +90,7 @@ pub fn write(folder: &Folder, page: &Page) -> Result<()> {
     Ok(())
 }
 
-/// Judges the recorded histories of a folder by what `sync` promises.
+/// Checks the histories in `folder` against the guarantees of `sync` mode.
 pub fn check_again(folder: &Path, bound: Duration) -> ExitCode {
     match judge_folder(folder, bound) {
         Ok(verdicts) => {
@@ -106,22 +106,22 @@ pub fn check_again(folder: &Path, bound: Duration) -> ExitCode {
 }
 
 fn judge_folder(folder: &Path, bound: Duration) -> Result<Vec<Verdict>> {
-    // Which times were calm is not in the histories of clients: staleness is not judged again.
+    // Client histories do not record the fault-free periods, so staleness is not rechecked.
     let staleness = Staleness {
         bound,
         calm: Vec::new(),
     };
     let mut verdicts = Vec::new();
-    let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+    let entries = fs::read_dir(folder).with_context(|| format!("could not list {}", folder.display()))?;
     for entry in entries {
         let path = entry?.path();
         let file = path.file_name().unwrap_or_default().to_string_lossy();
         let name = file.strip_prefix("history-");
-        let Some(name) = name.and_then(|it| it.strip_suffix(".edn")) else {
+        let Some(name) = name.and_then(|rest| rest.strip_suffix(".edn")) else {
             continue;
         };
-        let text = fs::read_to_string(&path).with_context(|| format!("read {file}"))?;
-        let events = Event::parse_all(&text).with_context(|| format!("read {file}"))?;
+        let text = fs::read_to_string(&path).with_context(|| format!("could not read {file}"))?;
+        let events = Event::parse_all(&text).with_context(|| format!("could not parse {file}"))?;
         verdicts.extend(judge_history(name, &events, &staleness));
     }
     verdicts.sort_by(|one, other| one.property.cmp(&other.property));

@@ -1,20 +1,21 @@
-//! What our daemons hold during a run, so that one that holds more and more is found out in a long one.
+//! Samples the daemons' resource usage to detect leaks in long runs.
 
 use cluster_tests::Cluster;
 use cluster_tests::footprint::Footprint;
 
-/// The most that a member's daemon and guard may ever hold. Measured in unoptimised builds, over 14 faults: 92 MiB
-/// and 48 descriptors.
+/// The limit for a member's daemon and guard together. A debug build used 92 MiB and 48 file
+/// descriptors over 14 faults.
 const MOST: Footprint = Footprint {
     memory: if cfg!(debug_assertions) { 192 } else { 96 } << 20,
     descriptors: 400,
     disk: 64 << 20,
 };
 
-/// WAL on its way to a repository: a segment as it was read, the same packed, and what packing takes. Unit: bytes.
+/// Extra memory allowed for archiving, in bytes: a WAL segment, its compressed copy and the
+/// compressor's state.
 const OF_ARCHIVE: u64 = 64 << 20;
 
-/// What was seen of each member, over the whole run.
+/// The initial and peak resource usage of each member.
 #[derive(Debug)]
 pub struct Soak {
     may: Footprint,
@@ -24,48 +25,48 @@ pub struct Soak {
 }
 
 impl Soak {
-    /// Of a cluster that nothing was done to.
+    /// Takes the first sample, before any fault.
     pub fn begin(cluster: &Cluster) -> Self {
-        let of_archive = match cluster.has_repository() {
+        let archive_memory = match cluster.has_repository() {
             true => OF_ARCHIVE,
             false => 0,
         };
-        let mut soak = Self {
+        let mut usage = Self {
             may: Footprint {
-                memory: MOST.memory + of_archive,
+                memory: MOST.memory + archive_memory,
                 ..MOST
             },
             first: vec![None; cluster.members.len()],
             most: vec![Footprint::default(); cluster.members.len()],
             samples: 0,
         };
-        soak.look(cluster);
-        soak
+        usage.look(cluster);
+        usage
     }
 
-    /// Looks at every member.
+    /// Samples every member.
     pub fn look(&mut self, cluster: &Cluster) {
-        for (place, member) in cluster.members.iter().enumerate() {
+        for (index, member) in cluster.members.iter().enumerate() {
             if let Some(now) = Footprint::of(member) {
-                self.first[place].get_or_insert(now);
-                self.most[place] = self.most[place].max(now);
+                self.first[index].get_or_insert(now);
+                self.most[index] = self.most[index].max(now);
                 self.samples += 1;
             }
         }
     }
 
-    /// The figures, and what was too much.
+    /// Returns a summary, and a violation if the limit was exceeded.
     pub fn end(&self) -> (String, Option<String>) {
-        let of_all = |all: &mut dyn Iterator<Item = Footprint>| {
+        let max_of = |all: &mut dyn Iterator<Item = Footprint>| {
             all.fold(Footprint::default(), Footprint::max)
         };
-        let first = of_all(&mut self.first.iter().flatten().copied());
-        let most = of_all(&mut self.most.iter().copied());
-        let told = format!(
-            "daemons held at most {most}; at first {first} ({} looks)",
+        let first = max_of(&mut self.first.iter().flatten().copied());
+        let peak = max_of(&mut self.most.iter().copied());
+        let summary = format!(
+            "peak daemon resource usage: {peak}; initially {first} ({} samples)",
             self.samples
         );
-        let complaint = format!("a daemon holds {most}, and may hold {}", self.may);
-        (told, (!most.is_within(self.may)).then_some(complaint))
+        let violation = format!("a daemon used {peak}, which exceeds the limit of {}", self.may);
+        (summary, (!peak.is_within(self.may)).then_some(violation))
     }
 }

@@ -1,20 +1,20 @@
-//! A short campaign in CI: every workload at once, faults of one member, and the judgement of a long one. The report
-//! of a run that is not good ends with the command that repeats it.
+//! A short chaos run for CI, with all workloads and single-member faults. The report ends with the
+//! command that reproduces the run.
 #![allow(missing_docs)]
 
 use std::process::Command;
 
-/// What the campaign demands of itself (classes of faults that occurred, rows, changes of the primary) is in its verdict.
+/// Runs the chaos test. Its exit status also covers the required faults, rows and primary changes.
 fn campaign(arguments: &[&str]) {
     let output = Command::new(env!("CARGO_BIN_EXE_cluster-jepsen"))
         .args(arguments)
         .output()
-        .expect("the campaign starts");
-    let said = String::from_utf8_lossy(&output.stdout);
-    println!("{said}");
+        .expect("could not start cluster-jepsen");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    println!("{stdout}");
     assert!(
         output.status.success(),
-        "{}\n{said}\n{}",
+        "{}\n{stdout}\n{}",
         output.status,
         String::from_utf8_lossy(&output.stderr)
     );
@@ -23,6 +23,6 @@ fn campaign(arguments: &[&str]) {
 #[test]
 fn nothing_acknowledged_is_lost_whatever_clients_do_and_whoever_fails() {
     let seed = ["--seed", "1", "--rounds", "8"];
-    let what = ["--mode", "sync", "--menu", "members", "--workload", "all"];
-    campaign(&[seed.as_slice(), what.as_slice()].concat());
+    let options = ["--mode", "sync", "--menu", "members", "--workload", "all"];
+    campaign(&[seed.as_slice(), options.as_slice()].concat());
 }

@@ -49,12 +49,12 @@ pub fn install(packages: &[&str]) -> Result<()> {
 
 fn write_no_ops() -> Result<PathBuf> {
     let folder = std::path::absolute(target_folder().join("apt-path"))?;
-    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("could not create {}", folder.display()))?;
     for name in SUPPRESSED {
         let script = folder.join(name);
         fs::write(&script, "#!/bin/sh\nexit 0\n")
             .and_then(|()| fs::set_permissions(&script, fs::Permissions::from_mode(0o755)))
-            .with_context(|| format!("write {}", script.display()))?;
+            .with_context(|| format!("could not write {}", script.display()))?;
     }
     Ok(folder)
 }
@@ -100,6 +100,6 @@ fn list(folder: &Path) -> Result<Vec<PathBuf>> {
     match fs::read_dir(folder) {
         Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error).with_context(|| format!("list {}", folder.display())),
+        Err(error) => Err(error).with_context(|| format!("could not list {}", folder.display())),
     }
 }

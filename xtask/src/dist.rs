@@ -1,8 +1,9 @@
-//! A release as one file: programs, units, sample configuration, documentation, checksums.
+//! Builds the release tarball: binaries, systemd units, sample configuration, documentation and
+//! checksums.
 //!
-//! The same tree, compiler and machine give the same bytes: entries are sorted, belong to nobody, and
-//! have the time of the commit. The surprise: a tree with changes that are not committed is refused,
-//! because nobody could tell later what is in the file.
+//! The tarball is reproducible for the same tree, compiler and machine: entries are sorted, owned
+//! by UID 0 and dated at the commit time. Uncommitted changes are rejected by default, because the
+//! contents could not be traced to a commit.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::run::{cargo, repository, run, target_folder};
 
-/// What a host needs.
+/// The binaries to install on a host.
 const PROGRAMS: &[&str] = &[
     "clusterctl",
     "clusterd",
@@ -21,19 +22,19 @@ const PROGRAMS: &[&str] = &[
     "clusterd-guard",
 ];
 
-/// What else is in the file, as it lies in the repository.
+/// Files copied from the repository unchanged.
 const FILES: &[&str] = &["README.md", "CHANGELOG.md", "ARCHITECTURE.md"];
 const FOLDERS: &[&str] = &["config", "docs"];
 
-/// Builds and packs a release; says where it lies.
+/// Builds the release tarball and prints its path and checksum.
 ///
 /// # Errors
-/// The tree has changes, it does not build, or a file cannot be written.
+/// The tree has uncommitted changes, the build fails, or a file cannot be written.
 pub fn make(allow_changes: bool) -> Result<()> {
     let changes = git(&["status", "--porcelain"])?;
     if !changes.is_empty() && !allow_changes {
         bail!(
-            "the tree has changes that are not committed (--allow-changes packs them too):\n{changes}"
+            "the tree has uncommitted changes (use --allow-changes to include them):\n{changes}"
         );
     }
     let commit = git(&["rev-parse", "HEAD"])?;
@@ -43,7 +44,7 @@ pub fn make(allow_changes: bool) -> Result<()> {
     let folder = target_folder().join("dist");
     let stage = folder.join(&name);
     if stage.exists() {
-        fs::remove_dir_all(&stage).with_context(|| format!("empty {}", stage.display()))?;
+        fs::remove_dir_all(&stage).with_context(|| format!("could not remove {}", stage.display()))?;
     }
     fill(&stage, &programs)?;
     let mark = if changes.is_empty() {
@@ -63,8 +64,7 @@ pub fn make(allow_changes: bool) -> Result<()> {
     Ok(())
 }
 
-/// Where the release is built: in a place of its own, because its flags would make every other release
-/// build begin anew.
+/// A separate target directory, because the release flags would invalidate other builds.
 fn build_folder() -> PathBuf {
     target_folder().join("dist").join("build")
 }
@@ -73,10 +73,10 @@ fn commit_time() -> Result<String> {
     git(&["show", "--no-patch", "--format=%ct", "HEAD"])
 }
 
-/// Builds the release programs, without this machine's folders in them; where they are then.
+/// Builds the release binaries without local paths in them, and returns their directory.
 ///
 /// # Errors
-/// They do not build.
+/// The build fails.
 pub fn build() -> Result<PathBuf> {
     let mut build = cargo(&["build", "--profile", "dist", "--locked"]);
     for program in ["clusterd", "clusterd-guard", "clusterctl", "cluster-backup"] {
@@ -90,7 +90,7 @@ pub fn build() -> Result<PathBuf> {
     build.env("RUSTFLAGS", flags.trim());
     build.env("CARGO_TARGET_DIR", build_folder());
     build.env("SOURCE_DATE_EPOCH", commit_time()?);
-    run(build).context("the release does not build")?;
+    run(build).context("could not build the release")?;
     Ok(build_folder().join("dist"))
 }
 
@@ -99,7 +99,7 @@ fn cargo_home() -> Option<PathBuf> {
     set.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cargo")))
 }
 
-/// Everything the file holds, in its place.
+/// Copies the tarball's contents into the staging directory.
 fn fill(stage: &Path, programs: &Path) -> Result<()> {
     for program in PROGRAMS {
         copy(
@@ -113,17 +113,17 @@ fn fill(stage: &Path, programs: &Path) -> Result<()> {
     }
     for folder in FOLDERS {
         for file in files_below(&repository().join(folder))? {
-            let place = stage.join(file.strip_prefix(repository())?);
-            copy(&file, &place, 0o644)?;
+            let destination = stage.join(file.strip_prefix(repository())?);
+            copy(&file, &destination, 0o644)?;
         }
     }
     Ok(())
 }
 
-/// Every file below a folder, sorted.
+/// Lists the files under a directory recursively, in sorted order.
 fn files_below(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+    let entries = fs::read_dir(folder).with_context(|| format!("could not list {}", folder.display()))?;
     for entry in entries {
         let path = entry?.path();
         if path.is_dir() {
@@ -138,18 +138,18 @@ fn files_below(folder: &Path) -> Result<Vec<PathBuf>> {
 
 fn copy(from: &Path, to: &Path, mode: u32) -> Result<()> {
     if let Some(folder) = to.parent() {
-        fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
     }
-    fs::copy(from, to).with_context(|| format!("copy {}", from.display()))?;
+    fs::copy(from, to).with_context(|| format!("could not copy {}", from.display()))?;
     fs::set_permissions(to, fs::Permissions::from_mode(mode))
-        .with_context(|| format!("set the mode of {}", to.display()))
+        .with_context(|| format!("could not set the permissions of {}", to.display()))
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {
-    fs::write(path, text).with_context(|| format!("write {}", path.display()))
+    fs::write(path, text).with_context(|| format!("could not write {}", path.display()))
 }
 
-/// A line for each file, as `sha256sum --check` reads it.
+/// Returns the checksums of all files in the format of `sha256sum --check`.
 fn checksums(stage: &Path) -> Result<String> {
     let mut sums = String::new();
     for file in files_below(stage)? {
@@ -165,7 +165,7 @@ fn sha256(folder: &Path, name: &str) -> Result<String> {
     answer(command)
 }
 
-/// Sorted, owned by nobody in particular, with one time, and packed without a name or a time.
+/// Creates the tarball with a fixed order, owner and time, and no name or time in the gzip header.
 fn pack(folder: &Path, name: &str, file: &Path, time: &str) -> Result<()> {
     let mut tar = Command::new("tar");
     tar.args(["--create", "--sort=name", "--format=gnu"])
@@ -180,14 +180,14 @@ fn pack(folder: &Path, name: &str, file: &Path, time: &str) -> Result<()> {
     run(tar)
 }
 
-/// The target the compiler builds for, as rustc names it.
+/// The host's target triple.
 fn host() -> Result<String> {
     let mut rustc = Command::new("rustc");
     rustc.arg("-vV");
-    let said = answer(rustc)?;
-    let host = said.lines().find_map(|line| line.strip_prefix("host: "));
+    let version = answer(rustc)?;
+    let host = version.lines().find_map(|line| line.strip_prefix("host: "));
     host.map(str::to_owned)
-        .context("rustc does not say its host")
+        .context("`rustc -vV` did not print the host triple")
 }
 
 fn git(arguments: &[&str]) -> Result<String> {
@@ -198,10 +198,10 @@ fn git(arguments: &[&str]) -> Result<String> {
 
 fn answer(mut command: Command) -> Result<String> {
     let shown = crate::run::show(&command);
-    let answer = command
+    let output = command
         .output()
         .with_context(|| format!("could not start `{shown}`"))?;
-    let said = String::from_utf8_lossy(&answer.stderr).into_owned();
-    ensure!(answer.status.success(), "`{shown}`: {said}");
-    Ok(String::from_utf8_lossy(&answer.stdout).into_owned())
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "`{shown}` failed: {stderr}");
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

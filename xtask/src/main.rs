@@ -1,7 +1,7 @@
-//! Every developer command. `cargo xtask demo` and `cargo xtask test` are the two a stranger needs.
+//! Developer commands. Start with `cargo xtask demo` and `cargo xtask test`.
 //!
-//! Not for anything a user of the cluster runs: that is `clusterctl`. Commands print what they run,
-//! so that each step can be repeated by hand.
+//! Commands print what they run, so that each step can be repeated manually. Commands for operating
+//! a cluster belong in `clusterctl`.
 
 mod apt;
 mod campaign;
@@ -23,7 +23,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
-/// Every developer command of Matriarch.
+/// Build, test and benchmark Matriarch.
 #[derive(Parser)]
 #[command(name = "cargo xtask", version)]
 struct Arguments {
@@ -35,15 +35,15 @@ struct Arguments {
 enum Command {
     /// Install what the tests need on Debian or Ubuntu, without starting or enabling any service.
     Setup,
-    /// Three members with real PostgreSQL on loopback addresses, until Ctrl-C.
+    /// Run a three-member cluster on loopback addresses until Ctrl-C.
     Demo {
-        /// Kill the primary once, print the outage an external writer measured, and end.
+        /// Kill the primary once, print the write outage that a client measured, and exit.
         #[arg(long)]
         kill_primary: bool,
-        /// With a repository of backups; prints how to take one and how to go back in time.
+        /// Add a backup repository, and print the commands for backup and point-in-time recovery.
         #[arg(long)]
         backup: bool,
-        /// Times of the lease.
+        /// Set the timing preset: `fast`, `lan` or `wan`.
         #[arg(long, default_value = "lan")]
         preset: String,
     },
@@ -51,41 +51,41 @@ enum Command {
     Test(testing::Options),
     /// Run rustfmt, clippy and the tests that need neither root nor PostgreSQL.
     Check,
-    /// Format, and apply what clippy can repair.
+    /// Format the code and apply clippy's fixes.
     Fix,
-    /// The simulation in release, on all cores: many schedules, or one that tells everything.
+    /// Run the simulation on all cores, or trace a single seed.
     #[command(visible_alias = "sim")]
     Simulate(Simulate),
-    /// Measure with a release build.
+    /// Run a benchmark with a release build.
     Bench {
         #[command(subcommand)]
         what: Bench,
     },
-    /// A release as one file under `target/dist`: programs, units, configuration, documentation, checksums.
+    /// Build the release tarball in `target/dist`.
     Dist {
-        /// Also with changes that are not committed; the file says so.
+        /// Allow uncommitted changes, and note them in the tarball.
         #[arg(long)]
         allow_changes: bool,
     },
-    /// Switch off one rule of safety after the other, and see that a test notices.
+    /// Disable each safety rule in turn and check that a test fails.
     Mutants(mutants::Wanted),
-    /// Restore random targets from a seeded history, and check every copy and every refusal.
+    /// Restore to random targets in a seeded history, and check every result and rejection.
     Restores {
-        /// For example `--points 100 --rounds 2 --seed 7`.
+        /// Pass arguments to the tool, such as `--points 100 --rounds 2 --seed 7`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Random changes of settings, good and bad, with failovers in between.
+    /// Apply random valid and invalid settings changes, interleaved with failovers.
     Storm {
-        /// For example `--changes 500 --failovers 10 --seed 7`.
+        /// Pass arguments to the tool, such as `--changes 500 --failovers 10 --seed 7`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Chaos over all profiles, for an hour or a night; what came of it is kept in docs/proof.
+    /// Run chaos tests across all profiles and record the results in docs/proof.
     Campaign(campaign::Wanted),
-    /// Chaos: writers and random faults; arguments go to `cluster-jepsen`.
+    /// Inject random faults into a cluster under load.
     Chaos {
-        /// For example `--seed 7 --seconds 120`.
+        /// Pass arguments to `cluster-jepsen`, such as `--seed 7 --seconds 120`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
@@ -93,9 +93,9 @@ enum Command {
 
 #[derive(Args)]
 struct Simulate {
-    /// Repeat exactly this schedule.
+    /// Replay only the schedule with this seed.
     seed: Option<u64>,
-    /// How many schedules to try.
+    /// Set the number of schedules to run.
     #[arg(
         long,
         alias = "schedules",
@@ -103,63 +103,65 @@ struct Simulate {
         default_value_t = 20_000
     )]
     seeds: u64,
-    /// The number of the first one.
+    /// Start at this seed.
     #[arg(long, conflicts_with = "seed", default_value_t = 1)]
     first: u64,
-    /// Who confirms commits, and whether clocks jump: async, sync, strict, sync-jumps, strict-jumps, jumps
-    /// (both), mixed (all but async), all. A schedule has the kind of its number.
+    /// Select the durability mode and clock behavior: async, sync, strict, sync-jumps,
+    /// strict-jumps, jumps (both), mixed (all but async) or all. Within a group, the seed selects
+    /// the mode.
     #[arg(long, default_value = "all")]
     mode: String,
-    /// Only schedules that run on the real openraft, which one of 199 does otherwise.
+    /// Run only schedules that use the real openraft (otherwise one in 199).
     #[arg(long, conflicts_with = "seed")]
     openraft: bool,
-    /// On how many cores; without it on all.
+    /// Set the number of threads (default: all cores).
     #[arg(long, alias = "threads", conflicts_with = "seed")]
     jobs: Option<u64>,
-    /// Keep the sums in this file after every 10 000, and go on from there the next time.
+    /// Save the totals to this file every 10,000 schedules, and resume from it.
     #[arg(long, value_name = "FILE", conflicts_with = "seed")]
     keep: Option<PathBuf>,
-    /// Play this transcript instead, as it was written for a schedule that failed.
+    /// Replay the transcript of a failed schedule from this file.
     #[arg(long, value_name = "FILE", conflicts_with = "seed")]
     case: Option<PathBuf>,
-    /// With a mistake made on purpose (a wrong name lists them): the first schedule that notices it ends the run.
+    /// Enable this deliberate bug and stop at the first schedule that detects it. An invalid name
+    /// lists the choices.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
 }
 
 #[derive(Subcommand)]
 enum Bench {
-    /// The table of write outages; arguments go to the benchmark (`--help` lists them).
+    /// Measure write outages during failovers (`--help` lists the benchmark's arguments).
     Failover {
-        /// For example `--preset fast --rounds 20 --event host-lost`.
+        /// Pass arguments to the benchmark, such as `--preset fast --rounds 20 --event host-lost`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// What daemon and guard cost while nothing happens, as `cargo xtask dist` builds them.
+    /// Measure the idle resource usage of the daemon and guard, as built by `cargo xtask dist`.
     Idle {
-        /// For how long to watch.
+        /// Measure for this many seconds.
         #[arg(long, default_value_t = 600)]
         seconds: u64,
-        /// `fast`, `lan` or `wan`.
+        /// Set the timing preset: `fast`, `lan` or `wan`.
         #[arg(long, default_value = "lan")]
         preset: String,
     },
-    /// Backups and restores beside pgBackRest and pg_basebackup; arguments go to the benchmark.
+    /// Compare backup and restore times with pgBackRest and pg_basebackup.
     Backup {
-        /// For example `--size 5120 --rounds 5`, in megabytes.
+        /// Pass arguments to the benchmark, such as `--size 5120 --rounds 5` (size in megabytes).
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// pgbench against plain PostgreSQL, in pairs; arguments go to the benchmark.
+    /// Compare pgbench throughput with plain PostgreSQL, in paired runs.
     Throughput {
-        /// For example `--mode sync --pairs 15 --seconds 30`.
+        /// Pass arguments to the benchmark, such as `--mode sync --pairs 15 --seconds 30`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
 }
 
 fn main() -> ExitCode {
-    let done = match Arguments::parse().command {
+    let result = match Arguments::parse().command {
         Command::Setup => setup::install_for_tests(),
         Command::Demo {
             kill_primary,
@@ -169,7 +171,7 @@ fn main() -> ExitCode {
         Command::Test(options) => return testing::test(&options),
         Command::Check => return testing::check(),
         Command::Fix => tools::fix(),
-        Command::Simulate(wanted) => tools::simulate(&wanted),
+        Command::Simulate(args) => tools::simulate(&args),
         Command::Bench {
             what: Bench::Failover { arguments },
         } => tools::release_tool("bench-failover", &arguments),
@@ -182,14 +184,14 @@ fn main() -> ExitCode {
         Command::Bench {
             what: Bench::Throughput { arguments },
         } => tools::release_tool("bench-throughput", &arguments),
-        Command::Mutants(wanted) => return mutants::campaign(&wanted),
+        Command::Mutants(args) => return mutants::campaign(&args),
         Command::Dist { allow_changes } => dist::make(allow_changes),
         Command::Restores { arguments } => tools::release_tool("restores", &arguments),
         Command::Storm { arguments } => tools::release_tool("storm", &arguments),
-        Command::Campaign(wanted) => campaign::run(&wanted),
+        Command::Campaign(args) => campaign::run(&args),
         Command::Chaos { arguments } => tools::release_tool("cluster-jepsen", &arguments),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("xtask: {error:#}");

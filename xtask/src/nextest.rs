@@ -60,13 +60,13 @@ pub fn list(filter: &str) -> Result<Vec<Test>> {
     let output = list
         .stderr(Stdio::inherit())
         .output()
-        .context("start cargo-nextest")?;
+        .context("could not start cargo-nextest")?;
     ensure!(
         output.status.success(),
         "could not build and list the tests"
     );
     let listing: Value =
-        serde_json::from_slice(&output.stdout).context("parse the list of tests")?;
+        serde_json::from_slice(&output.stdout).context("could not parse the list of tests")?;
     let suites = listing["rust-suites"]
         .as_object()
         .context("nextest listed no test binaries")?;
@@ -92,13 +92,13 @@ pub fn run(mut command: Command, profile: &str) -> Result<Counts> {
     // nextest's store does not follow CARGO_TARGET_DIR.
     let report = repository().join(format!("target/nextest/{profile}/junit.xml"));
     if report.exists() {
-        fs::remove_file(&report).with_context(|| format!("remove {}", report.display()))?;
+        fs::remove_file(&report).with_context(|| format!("could not remove {}", report.display()))?;
     }
     // A failed scenario reports what it observed; a backtrace of the harness adds nothing.
     command
         .args(["--profile", profile])
         .env("RUST_BACKTRACE", "0");
-    let status = command.status().context("start cargo-nextest")?;
+    let status = command.status().context("could not start cargo-nextest")?;
     let counts = fs::read_to_string(&report)
         .ok()
         .and_then(|text| parse_counts(&text));

@@ -32,7 +32,7 @@ pub fn binaries() -> Result<PathBuf> {
     }
     let found = git(&["cat-file", "-e", RELEASE])
         .status()
-        .context("start git")?;
+        .context("could not start git")?;
     ensure!(
         found.success(),
         "the upgrade tests need commit {RELEASE}: run `git fetch --unshallow`, \
@@ -41,13 +41,13 @@ pub fn binaries() -> Result<PathBuf> {
     take_out(RELEASE, &work)?;
     seed(&work.join("build"));
     compile(&work)?;
-    fs::create_dir_all(&programs).with_context(|| format!("create {}", programs.display()))?;
+    fs::create_dir_all(&programs).with_context(|| format!("could not create {}", programs.display()))?;
     for name in PROGRAMS {
         let built = work.join("build/debug").join(name);
         fs::rename(&built, programs.join(name))
-            .with_context(|| format!("move {}", built.display()))?;
+            .with_context(|| format!("could not move {}", built.display()))?;
     }
-    fs::remove_dir_all(&work).with_context(|| format!("remove {}", work.display()))?;
+    fs::remove_dir_all(&work).with_context(|| format!("could not remove {}", work.display()))?;
     Ok(programs)
 }
 
@@ -60,22 +60,23 @@ fn git(arguments: &[&str]) -> Command {
 fn take_out(commit: &str, folder: &Path) -> Result<()> {
     let (source, archive) = (folder.join("source"), folder.join("source.tar"));
     if source.exists() {
-        fs::remove_dir_all(&source).with_context(|| format!("empty {}", source.display()))?;
+        fs::remove_dir_all(&source).with_context(|| format!("could not remove {}", source.display()))?;
     }
-    fs::create_dir_all(&source).with_context(|| format!("make {}", source.display()))?;
+    fs::create_dir_all(&source).with_context(|| format!("could not create {}", source.display()))?;
     let mut pack = git(&["archive", "--format=tar", "--output"]);
     pack.arg(&archive).arg(commit);
     run(pack)?;
     let mut unpack = Command::new("tar");
-    // New times (-m), or cargo would take what it built of another commit for newer.
+    // Use the current time as mtime (-m), or cargo would consider artifacts of another commit
+    // fresh.
     unpack.arg("-xmf").arg(&archive).arg("-C").arg(&source);
     run(unpack)?;
-    fs::remove_file(&archive).context("remove the archive")
+    fs::remove_file(&archive).context("could not remove the source archive")
 }
 
 fn compile(folder: &Path) -> Result<()> {
-    // The same features of foreign crates as in this tree, so that those are not compiled again: with examples,
-    // of which there are none, cargo chooses them as for tests.
+    // With `--examples` (there are none), cargo resolves dependency features as it does for tests,
+    // so the seeded dependencies are not recompiled.
     let mut build = cargo(&["build", "--locked", "--workspace", "--examples"]);
     for program in PROGRAMS {
         build.args(["--bin", program]);
@@ -87,18 +88,19 @@ fn compile(folder: &Path) -> Result<()> {
         .current_dir(folder.join("source"))
         .env("CARGO_TARGET_DIR", folder.join("build"))
         .env("CARGO_INCREMENTAL", "0");
-    run(build).context("the previous release does not build")
+    run(build).context("could not build the previous release")
 }
 
-/// Begins the folder with what is compiled of foreign crates already. Whatever of this fails costs time
-/// and nothing else: cargo compiles what it does not find.
+/// Seeds the target directory with the compiled dependencies. Errors are ignored, because cargo
+/// rebuilds whatever is missing.
 fn seed(build: &Path) {
     let (from, to) = (target_folder().join("debug"), build.join("debug"));
     if to.exists() || !from.exists() {
         return;
     }
     let _ = fs::create_dir_all(&to);
-    // Cargo writes into these files: a copy, with the times that tell it what is fresh.
+    // Cargo modifies these files in place, so copy them, preserving the mtimes that it uses for
+    // freshness.
     let mut copy = Command::new("cp");
     copy.arg("--archive")
         .args([from.join(".fingerprint"), from.join("build")]);
@@ -106,19 +108,19 @@ fn seed(build: &Path) {
     let _ = seed_libraries(&from.join("deps"), &to.join("deps"));
 }
 
-/// Libraries are never written into, only replaced: links are enough.
+/// Hard-links the libraries, which cargo replaces but never modifies in place.
 fn seed_libraries(from: &Path, to: &Path) -> std::io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)?.flatten() {
-        let (path, place) = (entry.path(), to.join(entry.file_name()));
-        match path.extension().and_then(|end| end.to_str()) {
-            Some("rlib" | "rmeta" | "so") => fs::hard_link(&path, &place)?,
+        let (path, destination) = (entry.path(), to.join(entry.file_name()));
+        match path.extension().and_then(|extension| extension.to_str()) {
+            Some("rlib" | "rmeta" | "so") => fs::hard_link(&path, &destination)?,
             Some("d") => {
                 let time = entry.metadata()?.modified()?;
-                fs::copy(&path, &place)?;
+                fs::copy(&path, &destination)?;
                 fs::File::options()
                     .write(true)
-                    .open(&place)?
+                    .open(&destination)?
                     .set_modified(time)?;
             }
             Some(_) | None => {}

@@ -1,25 +1,26 @@
-//! Being root, or able to become it: network namespaces and a second user are needed, nothing else.
+//! Runs commands as root, which tests need for network namespaces and for switching to user
+//! postgres.
 
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, bail};
 
-/// Names the folder that clusters of tests keep their data in.
+/// The environment variable that names the directory for test clusters' data.
 const SCRATCH: &str = "MATRIARCH_SCRATCH";
 
-/// What is said, and all that is said, when neither root nor password-less sudo is there.
-pub const SENTENCE: &str = "this needs root or password-less sudo, because members run in network \
-namespaces and PostgreSQL as user postgres: run it as root";
+/// The error message when neither root nor passwordless sudo is available.
+pub const ROOT_REQUIRED: &str = "this command needs root or passwordless sudo, because members run in network namespaces and \
+ PostgreSQL runs as user postgres";
 
-/// Whether this process is root.
+/// Whether this process runs as root.
 pub fn is_root() -> bool {
     Command::new("id")
         .arg("-u")
         .output()
-        .is_ok_and(|answer| String::from_utf8_lossy(&answer.stdout).trim() == "0")
+        .is_ok_and(|output| String::from_utf8_lossy(&output.stdout).trim() == "0")
 }
 
-/// Refuses with the sentence unless a command can be run as root.
+/// Fails unless commands can be run as root.
 pub fn require() -> Result<()> {
     let sudo_works = || {
         Command::new("sudo")
@@ -32,10 +33,10 @@ pub fn require() -> Result<()> {
     if is_root() || sudo_works() {
         return Ok(());
     }
-    bail!("{SENTENCE}")
+    bail!("{ROOT_REQUIRED}")
 }
 
-/// A command that runs as root: itself when we are, else through sudo.
+/// Creates a command that runs as root, through sudo if necessary.
 pub fn command(program: &str) -> Command {
     if is_root() {
         return Command::new(program);
@@ -45,13 +46,13 @@ pub fn command(program: &str) -> Command {
     command
 }
 
-/// So much room in memory is enough for the clusters of one suite. Unit: bytes.
+/// Free tmpfs space needed for the clusters of one test suite, in bytes.
 const ROOM: u64 = 4 << 30;
 
-/// Makes cargo run what it built as root, although the building itself is done as the caller.
+/// Makes cargo build as the current user but run the tests as root.
 ///
-/// Data directories go into memory where there is room: what the clusters do is looked at, not how fast
-/// this disk is. The Raft store's tests keep theirs on the disk.
+/// Data directories go on tmpfs if it has enough space, because the tests check behavior rather
+/// than disk speed. The Raft store's tests always use the disk.
 pub fn run_tests_as_root(cargo: &mut Command) {
     use_memory(cargo);
     if !is_root() {
@@ -63,7 +64,7 @@ pub fn run_tests_as_root(cargo: &mut Command) {
     }
 }
 
-/// Data directories go into memory, where there is room.
+/// Puts data directories on tmpfs if it has enough space.
 pub fn use_memory(command: &mut Command) {
     if std::env::var_os(SCRATCH).is_none()
         && let Some(memory) = room_in_memory()
@@ -73,21 +74,21 @@ pub fn use_memory(command: &mut Command) {
 }
 
 fn room_in_memory() -> Option<&'static str> {
-    let place = "/dev/shm";
+    let path = "/dev/shm";
     let listed = Command::new("stat")
-        .args(["--file-system", "--format=%T %a %S", place])
+        .args(["--file-system", "--format=%T %a %S", path])
         .output()
         .ok()?;
     let text = String::from_utf8_lossy(&listed.stdout).into_owned();
-    let mut words = text.split_whitespace();
-    let kind = words.next()?;
-    let (free, block): (u64, u64) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-    (kind == "tmpfs" && free.saturating_mul(block) >= ROOM).then_some(place)
+    let mut fields = text.split_whitespace();
+    let kind = fields.next()?;
+    let (free, block): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    (kind == "tmpfs" && free.saturating_mul(block) >= ROOM).then_some(path)
 }
 
 fn target_triple() -> String {
-    let told = Command::new("rustc").arg("-vV").output();
-    told.ok()
+    let version = Command::new("rustc").arg("-vV").output();
+    version.ok()
         .and_then(|output| {
             String::from_utf8_lossy(&output.stdout)
                 .lines()

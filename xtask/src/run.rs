@@ -1,4 +1,4 @@
-//! Running programs: said before it is done, ended with a message that names the program.
+//! Runs external commands, printing each one first and naming it in errors.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -6,19 +6,19 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-/// The repository's root.
+/// The repository's root directory.
 pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .map_or_else(|| ".".into(), Path::to_path_buf)
 }
 
-/// Where cargo puts what it builds.
+/// Cargo's target directory.
 pub fn target_folder() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| repository().join("target"), PathBuf::from)
 }
 
-/// `cargo` with arguments, in the repository.
+/// A `cargo` command that runs in the repository.
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = in_repository(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments);
@@ -28,8 +28,8 @@ pub fn cargo(arguments: &[&str]) -> Command {
 /// A command that runs in the repository and may invoke cargo.
 pub fn in_repository(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    // What cargo told this program about itself. Build scripts look at it, and would run again, with all that
-    // depends on them, whenever somebody changes between `cargo` and `cargo xtask`.
+    // Remove the variables that cargo set for xtask. Build scripts depend on them, so alternating
+    // between `cargo` and `cargo xtask` would otherwise trigger rebuilds.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -40,7 +40,7 @@ pub fn in_repository(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Runs it with our own output, and fails when it fails.
+/// Runs a command with inherited output, and fails if it fails.
 pub fn run(mut command: Command) -> Result<()> {
     let shown = show(&command);
     eprintln!("xtask: {shown}");
@@ -48,12 +48,12 @@ pub fn run(mut command: Command) -> Result<()> {
         .status()
         .with_context(|| format!("could not start `{shown}`"))?;
     if !status.success() {
-        bail!("`{shown}` ended with {status}");
+        bail!("`{shown}` failed with {status}");
     }
     Ok(())
 }
 
-/// As one could type it.
+/// Formats a command for display.
 pub fn show(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words
@@ -62,7 +62,7 @@ pub fn show(command: &Command) -> String {
         .join(" ")
 }
 
-/// In the search path, or where the system's own are.
+/// Finds an executable in `PATH` or in the system directories.
 pub fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var("PATH").unwrap_or_default();
     path.split(':')

@@ -95,13 +95,13 @@ impl Need {
     }
 }
 
-/// S3 and its users, for tests.
+/// Python packages for an S3 and IAM server.
 const OBJECT_STORE: [&str; 3] = ["moto[iam,s3]==5.2.5", "flask==3.1.3", "flask-cors==6.0.5"];
 
-/// What Grafana's makers read dashboards with.
+/// Grafana's SDK, used to validate dashboards.
 const GRAFANA: [&str; 1] = ["grafana-foundation-sdk==1769699998!10.1.0"];
 
-/// The manager that chaos is tried with, and its way to PostgreSQL.
+/// Patroni and its PostgreSQL driver, for chaos control runs.
 const PATRONI: [&str; 2] = ["patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"];
 
 /// Installs whichever of `needs` are missing.
@@ -132,7 +132,7 @@ pub fn install_for_tests() -> Result<()> {
     nextest::install()
 }
 
-/// The program of a server of object storage, with users and their rights.
+/// The path of the S3 server's executable.
 pub fn object_store() -> PathBuf {
     target_folder().join("object-store/bin/moto_server")
 }
@@ -145,28 +145,28 @@ fn fetch_object_store() -> Result<()> {
     )
 }
 
-/// A newer Patroni than the distribution's, where user postgres can run it.
+/// Installs a newer Patroni than the distribution's, where user postgres can run it.
 fn fetch_patroni() -> Result<()> {
     let link = target_folder().join("postgres/patroni");
     if link.join("bin/patroni").exists() {
         return Ok(());
     }
     let folder = majors::store()?.join("patroni");
-    // The distribution's: another may lie where user postgres cannot go.
+    // Use the system Python, because user postgres may be unable to access another.
     fetch_python("/usr/bin/python3", &folder, &PATRONI)?;
-    fs::create_dir_all(target_folder().join("postgres")).context("make a folder for a link")?;
+    fs::create_dir_all(target_folder().join("postgres")).context("could not create the directory for the Patroni symlink")?;
     match folder.canonicalize()? == link.canonicalize().unwrap_or_default() {
         true => Ok(()),
-        false => std::os::unix::fs::symlink(&folder, &link).context("link Patroni"),
+        false => std::os::unix::fs::symlink(&folder, &link).context("could not create the Patroni symlink"),
     }
 }
 
-/// Into an environment of Python's own.
+/// Installs `packages` into a new virtual environment.
 fn fetch_python(python: &str, folder: &Path, packages: &[&str]) -> Result<()> {
     install(&[Need::Python])?;
     let mut make = Command::new(python);
     make.args(["-m", "venv", "--clear"]).arg(folder);
-    run(make).context("could not make a place for programs of Python (Debian: python3-venv)")?;
+    run(make).context("could not create a Python virtual environment (on Debian, install python3-venv)")?;
     let mut install = Command::new(folder.join("bin/python"));
     install
         .args(["-m", "pip", "install", "--quiet"])
@@ -178,5 +178,5 @@ fn has_module(name: &str) -> bool {
     Command::new("python3")
         .args(["-m", name, "--version"])
         .output()
-        .is_ok_and(|answer| answer.status.success())
+        .is_ok_and(|output| output.status.success())
 }

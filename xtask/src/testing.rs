@@ -103,7 +103,7 @@ fn filter(options: &Options) -> Result<String> {
         return selection::only(&options.only, &tests);
     }
     let list = fs::read_to_string(repository().join(DEFAULT_SCENARIOS))
-        .with_context(|| format!("read {DEFAULT_SCENARIOS}"))?;
+        .with_context(|| format!("could not read {DEFAULT_SCENARIOS}"))?;
     // `--all` validates the list too, so that it cannot pass where the default set would fail.
     let default_set = selection::default_set(&list, &tests)?;
     Ok(if options.all {

@@ -16,7 +16,7 @@ pub const PROGRAMS: &[&str] = &[
     "clusterd-backup",
 ];
 
-/// Formats, and applies what clippy can repair.
+/// Formats the code and applies clippy's fixes.
 pub fn fix() -> Result<()> {
     run(cargo(&["fmt", "--all"]))?;
     run(cargo(&[
@@ -29,28 +29,28 @@ pub fn fix() -> Result<()> {
     ]))
 }
 
-/// The simulation: one schedule again, or many new ones.
-pub fn simulate(wanted: &Simulate) -> Result<()> {
+/// Runs the simulation on one seed or on a range of seeds.
+pub fn simulate(options: &Simulate) -> Result<()> {
     let mut command = cargo(&["test", "--release", "-p", "cluster-core", "--test", "sim"]);
     command.args(["--", "campaign::campaign", "--exact"]);
     command.args(["--ignored", "--nocapture"]);
-    command.env("SIM_MODE", &wanted.mode);
-    command.env("SIM_FIRST", wanted.first.to_string());
-    command.env("SIM_SEEDS", wanted.seeds.to_string());
-    if let Some(seed) = wanted.seed {
+    command.env("SIM_MODE", &options.mode);
+    command.env("SIM_FIRST", options.first.to_string());
+    command.env("SIM_SEEDS", options.seeds.to_string());
+    if let Some(seed) = options.seed {
         command.env("SIM_SEED", seed.to_string());
     }
-    if wanted.openraft {
+    if options.openraft {
         command.env("SIM_OPENRAFT", "1");
     }
-    if let Some(jobs) = wanted.jobs {
+    if let Some(jobs) = options.jobs {
         command.env("SIM_JOBS", jobs.to_string());
     }
-    if let Some(mutant) = &wanted.mutant {
+    if let Some(mutant) = &options.mutant {
         command.env("SIM_MUTANT", mutant);
     }
-    // The test runs in another folder than whoever asked.
-    for (variable, path) in [("SIM_KEEP", &wanted.keep), ("SIM_CASE", &wanted.case)] {
+    // The test runs in a different working directory, so paths must be absolute.
+    for (variable, path) in [("SIM_KEEP", &options.keep), ("SIM_CASE", &options.case)] {
         if let Some(path) = path {
             command.env(variable, std::path::absolute(path)?);
         }
@@ -124,13 +124,14 @@ fn built_tool(profile: &str, tool: &str) -> Command {
     command
 }
 
-/// Watches an idle cluster of the programs that are installed on hosts: they are built for size, and wake cheaper.
+/// Measures an idle cluster with the `dist` binaries, which are optimized for size and are cheaper
+/// to wake.
 pub fn bench_idle(seconds: u64, preset: &str) -> Result<()> {
     let tool = "bench-failover";
     setup::install(&[Need::Postgres, Need::Hosts])?;
     build("release", tool)?;
     let programs = dist::build()?;
-    let wanted = [
+    let arguments = [
         "--only-idle",
         "--idle",
         &seconds.to_string(),
@@ -138,7 +139,7 @@ pub fn bench_idle(seconds: u64, preset: &str) -> Result<()> {
         preset,
     ];
     let mut command = built_tool("release", tool);
-    command.args(wanted).env("MATRIARCH_PROGRAMS", programs);
+    command.args(arguments).env("MATRIARCH_PROGRAMS", programs);
     run(command)
 }
 

@@ -1,5 +1,6 @@
-//! A bank's total: whatever is read at once, on whatever member, adds up to what the bank began with, and
-//! no account is below nothing. This holds in every mode: what a failover loses, it loses from the end.
+//! Checks that every read, on any member, sums to the initial total and has no negative balance.
+//!
+//! This holds in every mode, because a failover can lose only the most recent transactions.
 
 use crate::history::{Edn, Kind, Operation};
 
@@ -7,17 +8,17 @@ use super::verdict::Verdict;
 
 /// Checks every read.
 pub fn check(operations: &[Operation], total: i64) -> Verdict {
-    let is_read = |it: &&Operation| it.f == "read" && it.kind == Kind::Ok;
+    let is_read = |op: &&Operation| op.f == "read" && op.kind == Kind::Ok;
     let reads: Vec<&Operation> = operations.iter().filter(is_read).collect();
     let mut verdict = Verdict::new("bank", format!("{} reads", reads.len()));
     for read in reads {
         let found = match balances(&read.value) {
-            Some(balances) if balances.iter().any(|it| *it < 0) => "negative-balance",
+            Some(balances) if balances.iter().any(|balance| *balance < 0) => "negative-balance",
             Some(balances) if balances.iter().sum::<i64>() == total => continue,
             Some(_) => "wrong-total",
             None => "unreadable",
         };
-        verdict.note(found, [read.told(), format!("the total is {total}")]);
+        verdict.note(found, [read.told(), format!("expected a total of {total}")]);
     }
     verdict
 }
@@ -26,7 +27,7 @@ fn balances(value: &Edn) -> Option<Vec<i64>> {
     let Edn::Map(accounts) = value else {
         return None;
     };
-    accounts.iter().map(|(_, it)| it.integer()).collect()
+    accounts.iter().map(|(_, balance)| balance.integer()).collect()
 }
 
 #[cfg(test)]
@@ -36,7 +37,7 @@ mod tests {
 
     fn anomalies(text: &str) -> Vec<String> {
         let found = check(&history(text), 20).violations;
-        found.into_iter().map(|it| it.anomaly).collect()
+        found.into_iter().map(|finding| finding.anomaly).collect()
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! Tables that were made, changed and dropped: at the end every member has the same ones, each in a state that the
-//! answers explain. One client works on a table, and leaves it when it does not know how a step ended.
+//! Checks that all members end with the same tables, each in a state that the history allows.
+//!
+//! One client works on each table, and abandons it after a step with an unknown outcome.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +8,10 @@ use crate::history::{Edn, Kind, Operation};
 
 use super::verdict::Verdict;
 
-/// Columns and indexes; none when it is not there.
+/// The numbers of columns and indexes, or `None` if the table does not exist.
 type Table = Option<(i64, i64)>;
 
-/// Checks what every member has at the end.
+/// Checks each member's final catalog.
 pub fn check(operations: &[Operation]) -> Verdict {
     let mut allowed: BTreeMap<i64, Vec<Table>> = BTreeMap::new();
     let mut steps = 0;
@@ -20,70 +21,70 @@ pub fn check(operations: &[Operation]) -> Verdict {
         };
         steps += 1;
         let states = allowed.entry(table).or_insert_with(|| vec![None]);
-        let after = states.iter().map(|it| step(*it)).collect();
+        let after = states.iter().map(|state| step(*state)).collect();
         match operation.kind {
             Kind::Ok => *states = after,
             Kind::Info => states.extend(after),
             Kind::Fail | Kind::Invoke => {}
         }
     }
-    let is_read = |it: &&Operation| it.f == "read" && it.kind == Kind::Ok;
+    let is_read = |op: &&Operation| op.f == "read" && op.kind == Kind::Ok;
     let reads: Vec<(&Operation, BTreeMap<i64, Table>)> = operations
         .iter()
         .filter(is_read)
-        .filter_map(|it| Some((it, tables(&it.value)?)))
+        .filter_map(|op| Some((op, tables(&op.value)?)))
         .collect();
-    let looked_at = format!(
-        "{steps} steps on {} tables, {} catalogues read",
+    let summary = format!(
+        "{steps} steps on {} tables, {} catalogs read",
         allowed.len(),
         reads.len()
     );
-    let mut verdict = Verdict::new("ddl", looked_at);
-    let node = |read: &Operation| read.get("node").map_or(String::new(), |it| it.to_string());
+    let mut verdict = Verdict::new("ddl", summary);
+    let node = |read: &Operation| read.get("node").map_or(String::new(), |name| name.to_string());
     for (read, found) in &reads {
-        if let Some(unknown) = found.keys().find(|it| !allowed.contains_key(it)) {
+        if let Some(unknown) = found.keys().find(|id| !allowed.contains_key(id)) {
             verdict.note(
                 "never-made",
                 vec![format!("table {unknown} on {}", node(read))],
             );
         }
         for (table, states) in &allowed {
-            let is = found.get(table).copied().flatten();
-            if !states.contains(&is) {
+            let actual = found.get(table).copied().flatten();
+            if !states.contains(&actual) {
                 let text = format!(
-                    "table {table} on {}: {is:?}, not one of {states:?}",
+                    "table {table} on {}: {actual:?}, expected one of {states:?}",
                     node(read)
                 );
-                let of_it = operations
+                let table_operations = operations
                     .iter()
-                    .filter(|it| it.value.integer() == Some(*table));
-                let evidence = of_it.map(Operation::told).chain([text]);
+                    .filter(|op| op.value.integer() == Some(*table));
+                let evidence = table_operations.map(Operation::told).chain([text]);
                 verdict.note("unexplained-table", evidence);
             }
         }
         if let Some((first, other)) = reads.first().filter(|(_, other)| other != found) {
-            let differs = allowed.keys().find(|it| other.get(it) != found.get(it));
-            let text = format!("{differs:?} on {} and {}", node(first), node(read));
+            let differs = allowed.keys().find(|id| other.get(id) != found.get(id));
+            let text = format!("table {differs:?} differs between {} and {}", node(first), node(read));
             verdict.note("catalogues-differ", vec![text]);
         }
     }
     verdict
 }
 
-/// What an operation makes of a table.
+/// Returns the state transition of operation `f`.
 fn step(f: &str) -> Option<fn(Table) -> Table> {
     match f {
         "create" => Some(|_| Some((1, 0))),
-        "add" => Some(|it| it.map(|(columns, indexes)| (columns + 1, indexes))),
-        "remove" => Some(|it| it.map(|(columns, indexes)| (columns - 1, indexes))),
-        "index" => Some(|it| it.map(|(columns, indexes)| (columns, indexes + 1))),
+        "add" => Some(|table| table.map(|(columns, indexes)| (columns + 1, indexes))),
+        "remove" => Some(|table| table.map(|(columns, indexes)| (columns - 1, indexes))),
+        "index" => Some(|table| table.map(|(columns, indexes)| (columns, indexes + 1))),
         "drop" => Some(|_| None),
         _ => None,
     }
 }
 
 fn tables(value: &Edn) -> Option<BTreeMap<i64, Table>> {
-    let table = |it: &Edn| match it.numbers()?[..] {
+    let table = |row: &Edn| match row.numbers()?[..] {
         [table, columns, indexes] => Some((table, Some((columns, indexes)))),
         _ => None,
     };
@@ -97,7 +98,7 @@ mod tests {
 
     fn anomalies(text: &str) -> Vec<String> {
         let found = check(&history(text)).violations;
-        found.into_iter().map(|it| it.anomaly).collect()
+        found.into_iter().map(|finding| finding.anomaly).collect()
     }
 
     const MADE: &str = "0 invoke create 4 / 0 ok create 4 / 0 invoke add 4 / 0 ok add 4 / ";

@@ -1,6 +1,8 @@
-//! In mode `async` a failover may lose the newest rows, and has to say so: a Grant after which rows are gone names
-//! a loss, and no row is older than it says. That need not be the next one: a primary that is granted again in place
-//! keeps what only it has, and may be lost later.
+//! Checks the data loss estimates that `async` mode records at failover.
+//!
+//! Every lost row must be covered by the estimate of a later grant. That need not be the next
+//! grant: a primary that is promoted again in place keeps its unreplicated rows, and may lose them
+//! later.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,22 +13,23 @@ use serde_json::Value;
 
 use super::{Finding, Verdict};
 
-/// A report may be as late as this on a machine with more to do than it can: the estimate is for others.
+/// Tolerance for late member reports on an overloaded test machine.
 const LATE: Duration = Duration::from_secs(2);
 
-/// A Grant, as the cluster's history tells it.
+/// A grant, as recorded in the cluster's history.
 #[derive(Clone, Debug)]
 pub struct Granted {
-    /// Of the new reign.
+    /// The timeline of the new epoch.
     pub timeline: u32,
-    /// When, on the harness's clock.
+    /// The time of the grant, on the harness clock.
     pub at: Duration,
-    /// What may be lost.
+    /// The estimate of data loss, if any.
     pub loss: Option<String>,
 }
 
 impl Granted {
-    /// It speaks of this row: by "at least 700 bytes …", or by "… in the last 1.3 s".
+    /// Whether the estimate covers `row`. An estimate is either a lower bound in bytes or a time
+    /// span.
     fn tells_of(&self, row: &Row) -> bool {
         let Some(loss) = &self.loss else {
             return false;
@@ -35,17 +38,18 @@ impl Granted {
             let number = rest.split(' ').next()?.parse().ok()?;
             Some(Duration::from_secs_f64(number))
         });
-        let older = self.at.saturating_sub(row.acknowledged);
-        loss.starts_with("at least ") || seconds.is_none_or(|said| older <= said + LATE)
+        let age = self.at.saturating_sub(row.acknowledged);
+        loss.starts_with("at least ") || seconds.is_none_or(|estimate| age <= estimate + LATE)
     }
 }
 
-/// The Grants of `clusterctl history -o json`; `zero` is the wall time at which the harness's clock was 0.
+/// Parses the grants from `clusterctl history -o json`. `zero` is the wall time at which the
+/// harness clock started.
 ///
 /// # Errors
-/// It has another form.
+/// The output has an unexpected format.
 pub fn grants(history: &str, zero: Duration) -> Result<Vec<Granted>> {
-    let entries: Vec<Value> = serde_json::from_str(history).context("read the history")?;
+    let entries: Vec<Value> = serde_json::from_str(history).context("could not parse the cluster history")?;
     let granted = entries.iter().filter(|entry| entry["what"] == "granted");
     let read = |entry: &Value| {
         let at = Duration::from_millis(entry["at_unix_ms"].as_u64()?);
@@ -53,14 +57,14 @@ pub fn grants(history: &str, zero: Duration) -> Result<Vec<Granted>> {
         Some(Granted {
             timeline: u32::try_from(entry["timeline"].as_u64()?).ok()?,
             at: at.saturating_sub(zero),
-            loss: reason.split_once("may be lost: ").map(|it| it.1.to_owned()),
+            loss: reason.split_once("may be lost: ").map(|parts| parts.1.to_owned()),
         })
     };
     let read: Option<Vec<Granted>> = granted.map(read).collect();
-    read.context("a Grant without timeline, time or reason")
+    read.context("a grant has no timeline, time or reason")
 }
 
-/// Holds each lost row against the Grants after it.
+/// Checks each lost row against the grants that followed it.
 pub fn check<'a>(grants: &[Granted], lost: impl IntoIterator<Item = &'a Row>) -> Verdict {
     let mut seen = BTreeSet::new();
     let rows: Vec<&Row> = lost
@@ -68,27 +72,27 @@ pub fn check<'a>(grants: &[Granted], lost: impl IntoIterator<Item = &'a Row>) ->
         .filter(|row| seen.insert((row.writer, row.number)))
         .collect();
     let mut verdict = Verdict::new("estimated loss", format!("{} lost rows", rows.len()));
-    let mut forgotten = 0;
+    let mut unchecked = 0;
     for row in rows {
-        let mut later = grants.iter().filter(|it| it.timeline > row.timeline);
-        let next = later.clone().min_by_key(|it| it.timeline);
-        let Some(next) = next.filter(|it| it.timeline == row.timeline + 1) else {
-            forgotten += 1;
+        let mut later = grants.iter().filter(|grant| grant.timeline > row.timeline);
+        let next = later.clone().min_by_key(|grant| grant.timeline);
+        let Some(next) = next.filter(|grant| grant.timeline == row.timeline + 1) else {
+            unchecked += 1;
             continue;
         };
-        if later.any(|it| it.tells_of(row)) {
+        if later.any(|grant| grant.tells_of(row)) {
             continue;
         }
-        // One is enough to be understood.
+        // One example is enough.
         if verdict.violations.is_empty() {
-            let what = "a row is lost that no Grant speaks of";
+            let anomaly = "a lost row is not covered by any grant's estimate";
             let evidence = [format!("{row:?}"), format!("{next:?}")];
-            verdict.violations.push(Finding::new(what, evidence));
+            verdict.violations.push(Finding::new(anomaly, evidence));
         }
     }
-    if forgotten > 0 {
-        let what = format!("{forgotten} rows of reigns whose end is not on record any more");
-        verdict.allowed.push(Finding::new(&what, []));
+    if unchecked > 0 {
+        let anomaly = format!("{unchecked} rows belong to epochs that are no longer in the history");
+        verdict.allowed.push(Finding::new(&anomaly, []));
     }
     verdict
 }
@@ -115,13 +119,13 @@ mod tests {
 
     #[test]
     fn a_loss_has_to_be_announced_and_not_to_be_older_than_that() {
-        let grants = grants(HISTORY, Duration::from_secs(10)).expect("a history");
+        let grants = grants(HISTORY, Duration::from_secs(10)).expect("the history is valid");
         assert_eq!(grants.len(), 2);
         assert!(check(&grants, &[row(1, 8000)]).is_good());
-        assert!(!check(&grants, &[row(1, 5000)]).is_good(), "too old");
+        assert!(!check(&grants, &[row(1, 5000)]).is_good(), "the row is older than the estimate");
         assert!(
             !check(&grants, &[row(2, 18_900)]).is_good(),
-            "not announced"
+            "the grant has no estimate"
         );
         let mut later = grants.clone();
         later.push(Granted {
@@ -131,7 +135,7 @@ mod tests {
         });
         assert!(
             check(&later, &[row(2, 18_900)]).is_good(),
-            "kept in place, lost later"
+            "the row survived a promotion in place and was lost later"
         );
     }
 }

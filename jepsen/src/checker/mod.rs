@@ -1,5 +1,5 @@
-//! Judges histories, one property a file. All but the comparison of members are pure functions from
-//! operations to a [`Verdict`].
+//! History checkers, one property per file. Except for the comparison of members, each is a pure
+//! function from operations to a [`Verdict`].
 
 mod append;
 mod bank;
@@ -37,16 +37,16 @@ pub use verdict::{Finding, Verdict};
 /// A durability mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Mode {
-    /// A failover may lose the newest rows.
+    /// A failover may lose the most recent commits.
     Async,
-    /// Nothing acknowledged is lost.
+    /// No acknowledged commit is lost.
     Sync,
-    /// The same, and writes wait rather than go on alone.
+    /// Like `sync`, but commits block when too few standbys are available.
     Strict,
 }
 
 impl Mode {
-    /// As settings have it.
+    /// The value of the setting.
     pub fn word(self) -> &'static str {
         match self {
             Mode::Async => "async",
@@ -56,17 +56,17 @@ impl Mode {
     }
 }
 
-/// Whether two primaries acknowledged, by what the set's writers recorded.
+/// Checks the `set` writers' history for split-brain.
 pub fn judge_reigns(cluster: &Cluster, history: &History, report: &mut Report) {
     let (verdict, overlap) = one_primary::check(history, &cuts(cluster, report.blows()));
     report.add(verdict);
     report.overlap = overlap;
 }
 
-/// What members have of what the set's writers were told, by what a mode promises.
+/// Compares each member's data with the acknowledged rows, under the guarantees of `mode`.
 ///
 /// # Errors
-/// A member could not be read.
+/// A member could not be queried.
 pub fn judge_members(
     mode: Mode,
     cluster: &Cluster,
@@ -79,36 +79,37 @@ pub fn judge_members(
     report.missing = missing.max().unwrap_or_default();
     report.add(no_lost_write::check(mode, history, &found));
     if mode == Mode::Async && report.missing > 0 {
-        let told = cluster.ctl(&["history", "-o", "json"])?;
-        let grants = estimate::grants(&told, wall() - clock())?;
-        let of_primary = found.missing.iter().flat_map(|(_, rows)| rows);
-        report.add(estimate::check(&grants, of_primary));
+        let output = cluster.ctl(&["history", "-o", "json"])?;
+        let grants = estimate::grants(&output, wall() - clock())?;
+        let lost_rows = found.missing.iter().flat_map(|(_, rows)| rows);
+        report.add(estimate::check(&grants, lost_rows));
     }
     report.add(same_everywhere::check(&found));
     Ok(())
 }
 
-/// The machine's wall time, since 1970.
+/// The wall time since the Unix epoch.
 fn wall() -> Duration {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.unwrap_or_default()
 }
 
-/// When clients did not reach a server.
-fn cuts(cluster: &Cluster, blows: &[Blow]) -> Vec<ClientCut> {
-    let is_cut = |blow: &&Blow| blow.fault == Fault::CutAll;
-    let found = blows.iter().filter(is_cut).filter_map(|blow| {
-        let member = cluster.members.iter().find(|it| it.name == blow.member)?;
+/// The periods in which a server was unreachable for clients.
+fn cuts(cluster: &Cluster, injections: &[Blow]) -> Vec<ClientCut> {
+    let is_cut = |injection: &&Blow| injection.fault == Fault::CutAll;
+    let found = injections.iter().filter(is_cut).filter_map(|injection| {
+        let member = cluster.members.iter().find(|candidate| candidate.name == injection.member)?;
         Some(ClientCut {
             server: member.host.address.clone(),
-            from: blow.at,
-            to: blow.at + blow.lasted,
+            from: injection.at,
+            to: injection.at + injection.lasted,
         })
     });
     found.collect()
 }
 
-/// A recorded history, by the name of its workload; none if no checker is made for it.
+/// Checks the history of the workload `name`. Returns `None` if the workload has no history
+/// checker.
 pub fn judge_history(name: &str, events: &[Event], staleness: &Staleness) -> Option<Verdict> {
     let operations = operations(events);
     let level = Isolation::ALL
@@ -127,33 +128,34 @@ pub fn judge_history(name: &str, events: &[Event], staleness: &Staleness) -> Opt
     }
 }
 
-/// What `async` does not promise: a failover may lose the newest of what was acknowledged. The total of a
-/// bank stays in every mode, and no session goes back.
-pub fn is_forgiven(mode: Mode, name: &str, reigns: usize) -> bool {
+/// Whether violations in workload `name` are allowed, because a failover in `async` mode may lose
+/// recent commits. The bank total and monotonic reads must hold in every mode.
+pub fn is_forgiven(mode: Mode, name: &str, epochs: usize) -> bool {
     let lossy = ["register", "set-full", "cancel", "sequential", "ddl"];
     let is_about_loss = name.starts_with("append") || lossy.contains(&name);
-    mode == Mode::Async && reigns > 1 && is_about_loss
+    mode == Mode::Async && epochs > 1 && is_about_loss
 }
 
 #[cfg(test)]
 mod tests {
     use crate::history::{Edn, Event, Kind, Operation, Process, operations};
 
-    /// A history by hand: events `process type f value`, with ` / ` between them, a millisecond apart.
+    /// Parses a synthetic history: events of the form `process type f value`, separated by ` / `
+    /// and timed one millisecond apart.
     pub fn history(text: &str) -> Vec<Operation> {
-        let kind = |word: &str| {
+        let kind = |name: &str| {
             let all = [Kind::Invoke, Kind::Ok, Kind::Fail, Kind::Info];
-            all.into_iter().find(|kind| kind.word() == word)
+            all.into_iter().find(|kind| kind.word() == name)
         };
-        let lines = text.split(" / ").map(str::trim).filter(|it| !it.is_empty());
-        let event = |(place, line): (usize, &str)| {
+        let lines = text.split(" / ").map(str::trim).filter(|part| !part.is_empty());
+        let event = |(index, line): (usize, &str)| {
             let words: Vec<&str> = line.splitn(4, ' ').collect();
             Event {
-                time: place as u64 * 1_000_000,
-                kind: kind(words[1]).expect("a type"),
-                process: Process::Client(words[0].parse().expect("a process")),
+                time: index as u64 * 1_000_000,
+                kind: kind(words[1]).expect("valid event type"),
+                process: Process::Client(words[0].parse().expect("valid process number")),
                 f: words[2].to_owned(),
-                value: Edn::parse(words[3]).expect("a value"),
+                value: Edn::parse(words[3]).expect("valid EDN value"),
                 more: Vec::new(),
             }
         };

@@ -1,6 +1,7 @@
-//! Reads on members: within a session neither the value nor the position of WAL goes back; nothing is
-//! read that nobody had sent; and while nothing is broken, nothing that was acknowledged longer ago
-//! than the bound is missing.
+//! Checks monotonic reads on each member.
+//!
+//! Within a session, neither the value nor the LSN decreases. No read returns a value that was not
+//! yet written. While no fault is active, no read is staler than the bound.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,25 +10,25 @@ use crate::history::{Edn, Kind, Operation};
 
 use super::verdict::Verdict;
 
-/// Spans of time, in nanoseconds, in which reads must not be staler than the bound.
+/// The staleness bound and the periods in which it applies.
 #[derive(Clone, Debug)]
 pub struct Staleness {
-    /// How long an acknowledged write may be missing on a standby.
+    /// How long a standby may lack an acknowledged write.
     pub bound: Duration,
-    /// When nothing was broken: from, to.
+    /// The start and end of each fault-free period, in nanoseconds.
     pub calm: Vec<(u64, u64)>,
 }
 
 impl Staleness {
-    /// Everything up to the first fault and after the recovery is calm.
+    /// Applies `bound` before the first fault and after the recovery.
     pub fn outside(bound: Duration, first: Duration, recovered: Duration) -> Self {
-        let nanoseconds = |it: Duration| u64::try_from(it.as_nanos()).unwrap_or(u64::MAX);
-        let calm = vec![(0, nanoseconds(first)), (nanoseconds(recovered), u64::MAX)];
-        Self { bound, calm }
+        let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        let fault_free = vec![(0, nanoseconds(first)), (nanoseconds(recovered), u64::MAX)];
+        Self { bound, calm: fault_free }
     }
 }
 
-/// A read with what it saw.
+/// A successful read and its result.
 struct Seen<'a> {
     read: &'a Operation,
     value: i64,
@@ -36,8 +37,8 @@ struct Seen<'a> {
     completed: u64,
 }
 
-/// Checks all reads. In mode `async` what was acknowledged may be lost, and then is missing for ever:
-/// staleness is forgiven there by the caller.
+/// Checks all reads. In `async` mode an acknowledged write may be lost for good, so the caller must
+/// allow for the resulting staleness.
 pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
     let reads: Vec<Seen> = operations.iter().filter_map(seen).collect();
     let mut verdict = Verdict::new("monotonic", String::new());
@@ -51,18 +52,18 @@ pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
             if seen.value < before.value {
                 verdict.note("value-went-back", pair(before));
             }
-            // A promotion changes what the position means: replayed there, flushed here.
+            // A promotion switches the reported position from the replay LSN to the flush LSN.
             if seen.lsn < before.lsn && seen.is_standby == before.is_standby {
                 verdict.note("position-went-back", pair(before));
             }
         }
     }
-    let writes: Vec<&Operation> = operations.iter().filter(|it| it.f == "write").collect();
+    let writes: Vec<&Operation> = operations.iter().filter(|op| op.f == "write").collect();
     for seen in &reads {
-        let sent = writes.iter().filter(|it| it.invoked < seen.completed);
-        let highest = sent.filter_map(|it| it.value.integer()).max().unwrap_or(0);
+        let sent = writes.iter().filter(|op| op.invoked < seen.completed);
+        let highest = sent.filter_map(|op| op.value.integer()).max().unwrap_or(0);
         if seen.value > highest {
-            let evidence = vec![seen.read.told(), format!("the highest sent was {highest}")];
+            let evidence = vec![seen.read.told(), format!("the highest value written was {highest}")];
             verdict.note("never-written", evidence);
         }
     }
@@ -73,14 +74,14 @@ pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
         };
         worst = worst.max(since);
         let (from, to) = (seen.read.invoked.saturating_sub(since), seen.completed);
-        let is_calm = staleness.calm.iter().any(|it| it.0 <= from && to <= it.1);
-        if is_calm && Duration::from_nanos(since) > staleness.bound {
+        let is_fault_free = staleness.calm.iter().any(|period| period.0 <= from && to <= period.1);
+        if is_fault_free && Duration::from_nanos(since) > staleness.bound {
             let evidence = vec![write.told(), seen.read.told()];
             verdict.note("staler-than-bound", evidence);
         }
     }
     verdict.looked_at = format!(
-        "{} reads in {} sessions; the stalest lacked what was acknowledged {} ms before, faults included",
+        "{} reads in {} sessions; maximum staleness {} ms, including during faults",
         reads.len(),
         sessions.len(),
         worst / 1_000_000
@@ -88,15 +89,15 @@ pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
     verdict
 }
 
-/// How long before the read the oldest write was acknowledged that it does not show.
+/// Returns the oldest acknowledged write that the read lacks, and its age when the read began.
 fn staler<'a>(seen: &Seen, writes: &[&'a Operation]) -> Option<(u64, &'a Operation)> {
-    let is_missing = |it: &&&Operation| {
-        it.kind == Kind::Ok && it.value.integer().is_some_and(|value| value > seen.value)
+    let is_missing = |op: &&&Operation| {
+        op.kind == Kind::Ok && op.value.integer().is_some_and(|value| value > seen.value)
     };
     let missing = writes.iter().filter(is_missing);
-    let since = missing.filter_map(|it| {
-        let since = seen.read.invoked.checked_sub(it.completed?)?;
-        Some((since, *it))
+    let since = missing.filter_map(|op| {
+        let since = seen.read.invoked.checked_sub(op.completed?)?;
+        Some((since, *op))
     });
     since.max_by_key(|(since, _)| *since)
 }
@@ -119,14 +120,14 @@ mod tests {
     use super::super::tests::history;
     use super::*;
 
-    /// Events are 1 ms apart; all of it is calm, and 10 ms is the bound.
+    /// Checks a history with events 1 ms apart, no faults and a bound of 10 ms.
     fn anomalies(text: &str) -> Vec<String> {
         let staleness = Staleness {
             bound: Duration::from_millis(10),
             calm: vec![(0, u64::MAX)],
         };
         let found = check(&history(text), &staleness).violations;
-        found.into_iter().map(|it| it.anomaly).collect()
+        found.into_iter().map(|finding| finding.anomaly).collect()
     }
 
     fn read(process: i64, value: i64, lsn: i64) -> String {

@@ -1,22 +1,24 @@
-//! Every acknowledged row is on every member at the end. In mode `async` a failover may lose the newest
-//! rows: they are counted, and a loss without a change of primary is a violation.
+//! Checks that every member has every acknowledged row at the end of the run.
+//!
+//! In `async` mode, rows lost in a failover are only counted. Losing a row of the latest timeline
+//! is still a violation.
 
 use cluster_tests::History;
 use cluster_tests::compare::Comparison;
 
 use super::{Finding, Mode, Verdict};
 
-/// Judges what is missing.
+/// Classifies the missing rows as violations or as allowed losses.
 pub fn check(mode: Mode, history: &History, found: &Comparison) -> Verdict {
-    let looked_at = format!("{} acknowledged rows", history.rows.len());
-    let mut verdict = Verdict::new("set", looked_at);
+    let summary = format!("{} acknowledged rows", history.rows.len());
+    let mut verdict = Verdict::new("set", summary);
     let newest = history.timelines().into_iter().max().unwrap_or_default();
     for (member, rows) in &found.missing {
-        let unforgivable = rows
+        let forbidden = rows
             .iter()
             .find(|row| mode != Mode::Async || row.timeline == newest);
         let name = format!("{member} lacks {} acknowledged rows", rows.len());
-        match (unforgivable, rows.first()) {
+        match (forbidden, rows.first()) {
             (Some(row), _) => {
                 let evidence = [format!("{row:?}")];
                 verdict.violations.push(Finding::new(&name, evidence));
@@ -50,8 +52,8 @@ mod tests {
         }
     }
 
-    /// Three rows of timeline 1, three of timeline 2; these are gone from one member.
-    fn judged(mode: Mode, gone: &[Row]) -> Verdict {
+    /// Checks three rows each on timelines 1 and 2, with `missing` absent from one member.
+    fn judged(mode: Mode, missing: &[Row]) -> Verdict {
         let rows = [1, 2].into_iter();
         let rows = rows.flat_map(|timeline| (1..=3).map(move |n| row(timeline, n)));
         let history = History {
@@ -59,8 +61,8 @@ mod tests {
             ..History::default()
         };
         let mut found = Comparison::default();
-        if !gone.is_empty() {
-            found.missing.push(("m2".to_owned(), gone.to_vec()));
+        if !missing.is_empty() {
+            found.missing.push(("m2".to_owned(), missing.to_vec()));
         }
         check(mode, &history, &found)
     }

@@ -1,9 +1,9 @@
-//! No two members took writes at once: every acknowledgement of a reign comes before the first of the
-//! next. A reign is named by its timeline, which the server itself writes into each answer.
+//! Detects split-brain: every acknowledgement of an epoch must precede the first of the next epoch.
+//! An epoch is identified by its timeline, which the server returns with each write.
 //!
-//! The clock reads when an answer arrives. One that was under way when its server was cut off from clients
-//! arrives after the repair, by retransmission, however long ago it was given: it is told and is no
-//! violation, unless its row was *sent* after the next reign had acknowledged something.
+//! Acknowledgements are timed on arrival. A reply that was in flight when its server was cut off
+//! from clients is retransmitted after the partition heals. It is reported but is not a violation,
+//! unless the write was *sent* after the next epoch's first acknowledgement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,45 +13,45 @@ use cluster_tests::writer::Row;
 
 use super::{Finding, Verdict};
 
-/// A server was cut off from clients.
+/// A period in which a server was unreachable for clients.
 #[derive(Clone, Debug)]
 pub struct ClientCut {
-    /// Its address.
+    /// The server's address.
     pub server: String,
-    /// On the harness's clock.
+    /// The start of the partition, on the harness clock.
     pub from: Duration,
-    /// When it was undone.
+    /// The end of the partition.
     pub to: Duration,
 }
 
-/// Checks order of reigns, and that no timeline was used by two servers; with the verdict the longest time
-/// during which two reigns acknowledged.
+/// Checks that epochs do not overlap and that no two servers wrote on the same timeline. Also
+/// returns the longest overlap.
 pub fn check(history: &History, cuts: &[ClientCut]) -> (Verdict, Duration) {
     let rows = history.rows.len();
-    let looked_at = format!("{rows} acknowledged rows, each member asked for one every 20 ms");
-    let mut verdict = Verdict::new("one primary", looked_at);
-    let (mut both, mut under_way): (Vec<(Duration, Row)>, Vec<Row>) = Default::default();
+    let summary = format!("{rows} acknowledged rows, with a write attempted on each member every 20 ms");
+    let mut verdict = Verdict::new("one primary", summary);
+    let (mut overlapping, mut in_flight): (Vec<(Duration, Row)>, Vec<Row>) = Default::default();
     for row in history.overlap().1 {
-        let newer = history.rows.iter().filter(|it| it.timeline > row.timeline);
-        let first = newer.map(|it| it.acknowledged).min().unwrap_or_default();
+        let newer = history.rows.iter().filter(|other| other.timeline > row.timeline);
+        let first = newer.map(|other| other.acknowledged).min().unwrap_or_default();
         let is_cut = |cut: &ClientCut| {
             cut.server == row.server && cut.from <= row.acknowledged && row.invoked <= cut.to
         };
         match row.invoked < first && cuts.iter().any(is_cut) {
-            true => under_way.push(row),
-            false => both.push((row.acknowledged.saturating_sub(first), row)),
+            true => in_flight.push(row),
+            false => overlapping.push((row.acknowledged.saturating_sub(first), row)),
         }
     }
-    let longest = both.iter().map(|(over, _)| *over).max().unwrap_or_default();
-    if let Some((_, row)) = both.first() {
-        let name = format!("two primaries for {longest:?}, {} rows", both.len());
+    let longest = overlapping.iter().map(|(over, _)| *over).max().unwrap_or_default();
+    if let Some((_, row)) = overlapping.first() {
+        let name = format!("two primaries for {longest:?}, {} rows", overlapping.len());
         let evidence = [format!("{row:?}")];
         verdict.violations.push(Finding::new(&name, evidence));
     }
-    if let Some(row) = under_way.first() {
+    if let Some(row) = in_flight.first() {
         let name = format!(
-            "answers under way when clients were cut off, {} rows",
-            under_way.len()
+            "replies delayed by a client partition, {} rows",
+            in_flight.len()
         );
         let evidence = [format!("{row:?}")];
         verdict.allowed.push(Finding::new(&name, evidence));
@@ -71,7 +71,8 @@ pub fn check(history: &History, cuts: &[ClientCut]) -> (Verdict, Duration) {
 mod tests {
     use super::*;
 
-    /// Rows as timeline, sent, acknowledged, server; what is violated and what is told.
+    /// Checks rows given as (timeline, sent, acknowledged, server). Returns the numbers of
+    /// violations and of allowed findings.
     fn judged(rows: &[(u32, u64, u64, &str)], cuts: &[ClientCut]) -> (usize, usize) {
         let row = |(timeline, sent, at, server): &(u32, u64, u64, &str)| Row {
             writer: 1,
@@ -110,7 +111,7 @@ mod tests {
         assert_eq!(
             judged(&held_up, &[cut("b")]),
             (1, 0),
-            "another server was cut off"
+            "the partition affected a different server"
         );
         let sent_later = [(1, 40, 51, "a"), (2, 30, 31, "b")];
         assert_eq!(judged(&sent_later, &[cut("a")]), (1, 0));

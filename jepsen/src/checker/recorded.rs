@@ -1,6 +1,6 @@
-//! Checkers on histories of a real run in which the primary's host was killed: good as recorded, and not
-//! after one thing in them was damaged. This is how a checker is shown to see what it should see among
-//! all that real clients do.
+//! Tests the checkers on histories recorded in a real run in which the primary's host was killed.
+//!
+//! Each history must pass as recorded and fail after a single corruption.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const SET_FULL: &str = include_str!("../../recorded/history-set-full.edn");
 const MONOTONIC: &str = include_str!("../../recorded/history-monotonic.edn");
 
 fn events(text: &str) -> Vec<Event> {
-    Event::parse_all(text).expect("a recorded history")
+    Event::parse_all(text).expect("the recorded history is valid")
 }
 
 fn judged(name: &str, events: &[Event]) -> Verdict {
@@ -22,17 +22,17 @@ fn judged(name: &str, events: &[Event]) -> Verdict {
         bound: Duration::from_secs(5),
         calm: Vec::new(),
     };
-    judge_history(name, events, &staleness).expect("there is a checker")
+    judge_history(name, events, &staleness).expect("the workload has a checker")
 }
 
 fn has(verdict: &Verdict, anomaly: &str) -> bool {
     let mut found = verdict.violations.iter();
-    found.any(|it| it.anomaly.starts_with(anomaly))
+    found.any(|finding| finding.anomaly.starts_with(anomaly))
 }
 
-/// Changes every list that was read, by list and elements.
+/// Applies `change` to the key and elements of every list that was read.
 fn change_lists(events: &mut [Event], mut change: impl FnMut(i64, &mut Vec<Edn>)) {
-    for event in events.iter_mut().filter(|it| it.kind == Kind::Ok) {
+    for event in events.iter_mut().filter(|entry| entry.kind == Kind::Ok) {
         let Edn::Vector(steps) = &mut event.value else {
             continue;
         };
@@ -47,7 +47,7 @@ fn change_lists(events: &mut [Event], mut change: impl FnMut(i64, &mut Vec<Edn>)
     }
 }
 
-/// A list, the first element of it that was read, and the second.
+/// Returns the key and first two elements of the first read with at least two elements.
 fn read_first(events: &mut [Event]) -> (i64, Edn, Edn) {
     let mut found = None;
     change_lists(events, |key, list| {
@@ -55,7 +55,7 @@ fn read_first(events: &mut [Event]) -> (i64, Edn, Edn) {
             found.get_or_insert((key, first.clone(), second.clone()));
         }
     });
-    found.expect("a list of two was read")
+    found.expect("some read has two elements")
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn as_recorded_they_are_good_and_not_empty() {
             .filter(|(key, _)| key == "node")
             .map(|(_, node)| node.to_string())
             .collect();
-        assert!(nodes.len() > 1, "{name}: no failover in it: {nodes:?}");
+        assert!(nodes.len() > 1, "{name}: the history contains no failover: {nodes:?}");
         let verdict = judged(name, &events);
         assert!(verdict.is_good(), "{name}: {verdict}");
     }
@@ -85,9 +85,9 @@ fn as_recorded_they_are_good_and_not_empty() {
 #[test]
 fn an_element_dropped_from_every_list_is_a_lost_write() {
     let mut events = events(SERIALIZABLE);
-    let (of, gone, _) = read_first(&mut events);
+    let (list_key, removed, _) = read_first(&mut events);
     change_lists(&mut events, |key, list| {
-        list.retain(|it| key != of || *it != gone)
+        list.retain(|element| key != list_key || *element != removed)
     });
     assert!(has(&judged("append-serializable", &events), "lost-write"));
 }
@@ -111,7 +111,7 @@ fn two_elements_that_change_places_in_one_list_are_seen() {
 #[test]
 fn two_elements_that_change_places_in_every_list_are_a_cycle_in_real_time() {
     let mut events = events(SERIALIZABLE);
-    // The first and the sixth: neighbours may have been appended at the same time.
+    // Swap the first and sixth elements, because adjacent ones may have been appended concurrently.
     change_lists(&mut events, |_, list| match list.len() {
         0..=5 => list.clear(),
         _ => list.swap(0, 5),
@@ -123,36 +123,36 @@ fn two_elements_that_change_places_in_every_list_are_a_cycle_in_real_time() {
 #[test]
 fn an_acknowledged_append_called_failed_is_an_aborted_read() {
     let mut events = events(SERIALIZABLE);
-    let (of, element, _) = read_first(&mut events);
-    let appended = Edn::Vector(vec![Edn::keyword("append"), Edn::Integer(of), element]);
-    let has_it = |it: &&mut Event| it.value.elements().is_some_and(|it| it.contains(&appended));
-    let mut appends = events.iter_mut().filter(|it| it.kind == Kind::Ok);
-    appends.find(has_it).expect("it was acknowledged").kind = Kind::Fail;
+    let (list_key, element, _) = read_first(&mut events);
+    let appended = Edn::Vector(vec![Edn::keyword("append"), Edn::Integer(list_key), element]);
+    let has_append = |entry: &&mut Event| entry.value.elements().is_some_and(|steps| steps.contains(&appended));
+    let mut appends = events.iter_mut().filter(|entry| entry.kind == Kind::Ok);
+    appends.find(has_append).expect("the append was acknowledged").kind = Kind::Fail;
     assert!(has(&judged("append-serializable", &events), "G1a"));
 }
 
-/// Each acknowledged write alone is called failed. Not every one can be seen: the next write may have come
-/// before any read. Of those that a read shows, most are.
+/// Marks each acknowledged write as failed in turn. Not every case is detectable, because the value
+/// may be overwritten before it is read.
 #[test]
 fn acknowledged_writes_called_failed_are_seen_by_the_register() {
     let original = events(REGISTER);
-    let is_write = |it: &Event| it.kind == Kind::Ok && it.f == "write";
-    let places = 0..original.len();
-    let writes: Vec<usize> = places.filter(|it| is_write(&original[*it])).collect();
+    let is_write = |entry: &Event| entry.kind == Kind::Ok && entry.f == "write";
+    let indexes = 0..original.len();
+    let writes: Vec<usize> = indexes.filter(|i| is_write(&original[*i])).collect();
     let (mut seen, tried) = (0, writes.len().min(60));
-    for place in writes.iter().take(tried) {
+    for index in writes.iter().take(tried) {
         let mut events = original.clone();
-        events[*place].kind = Kind::Fail;
+        events[*index].kind = Kind::Fail;
         seen += usize::from(has(&judged("register", &events), "not-linearizable"));
     }
-    assert!(seen * 4 > tried, "{seen} of {tried}");
+    assert!(seen * 4 > tried, "detected {seen} of {tried}");
 }
 
 #[test]
 fn one_read_of_another_value_is_seen_by_the_register() {
     let mut events = events(REGISTER);
-    let is_read = |it: &&mut Event| it.kind == Kind::Ok && it.f == "read";
-    let read = events.iter_mut().filter(is_read).nth(50).expect("a read");
+    let is_read = |entry: &&mut Event| entry.kind == Kind::Ok && entry.f == "read";
+    let read = events.iter_mut().filter(is_read).nth(50).expect("the history has enough reads");
     if let Edn::Vector(pair) = &mut read.value {
         pair[1] = Edn::Integer(77);
     }
@@ -162,8 +162,8 @@ fn one_read_of_another_value_is_seen_by_the_register() {
 #[test]
 fn one_coin_too_many_is_seen_by_the_bank() {
     let mut events = events(BANK);
-    let is_read = |it: &&mut Event| it.kind == Kind::Ok && it.f == "read";
-    let read = events.iter_mut().filter(is_read).nth(50).expect("a read");
+    let is_read = |entry: &&mut Event| entry.kind == Kind::Ok && entry.f == "read";
+    let read = events.iter_mut().filter(is_read).nth(50).expect("the history has enough reads");
     if let Edn::Map(accounts) = &mut read.value
         && let (_, Edn::Integer(balance)) = &mut accounts[3]
     {
@@ -175,33 +175,33 @@ fn one_coin_too_many_is_seen_by_the_bank() {
 #[test]
 fn two_reads_of_a_session_that_change_places_went_back() {
     let mut events = events(MONOTONIC);
-    let session = |it: &Event| it.more.iter().find(|(key, _)| key == "session").cloned();
-    let is_read = |it: &Event| it.kind == Kind::Ok && it.f == "read";
-    let pair = (0..events.len()).find_map(|place| {
-        let one = Some(&events[place]).filter(|it| is_read(it))?;
-        let is_later = |it: &Event| {
-            is_read(it)
-                && it.process == one.process
-                && session(it) == session(one)
-                && it.value.get("v") != one.value.get("v")
+    let session = |entry: &Event| entry.more.iter().find(|(key, _)| key == "session").cloned();
+    let is_read = |entry: &Event| entry.kind == Kind::Ok && entry.f == "read";
+    let pair = (0..events.len()).find_map(|index| {
+        let one = Some(&events[index]).filter(|entry| is_read(entry))?;
+        let is_later = |entry: &Event| {
+            is_read(entry)
+                && entry.process == one.process
+                && session(entry) == session(one)
+                && entry.value.get("v") != one.value.get("v")
         };
-        let later = events[place..].iter().position(is_later)?;
-        Some((place, place + later))
+        let later = events[index..].iter().position(is_later)?;
+        Some((index, index + later))
     });
-    let (one, other) = pair.expect("a session that saw the number grow");
+    let (one, other) = pair.expect("some session saw the value increase");
     let value = events[one].value.clone();
     events[one].value = std::mem::replace(&mut events[other].value, value);
     assert!(has(&judged("monotonic", &events), "value-went-back"));
 }
 
-/// The elements of the reads of one set, each with its place.
+/// Applies `change` to the index and elements of every set read.
 fn change_sets(events: &mut [Event], mut change: impl FnMut(usize, &mut Vec<Edn>)) {
-    let is_read = |it: &&mut Event| it.kind == Kind::Ok && it.f == "read";
-    for (place, event) in events.iter_mut().filter(is_read).enumerate() {
+    let is_read = |entry: &&mut Event| entry.kind == Kind::Ok && entry.f == "read";
+    for (index, event) in events.iter_mut().filter(is_read).enumerate() {
         if let Edn::Vector(pair) = &mut event.value
             && let [Edn::Integer(_), Edn::Vector(elements)] = &mut pair[..]
         {
-            change(place, elements);
+            change(index, elements);
         }
     }
 }
@@ -209,8 +209,8 @@ fn change_sets(events: &mut [Event], mut change: impl FnMut(usize, &mut Vec<Edn>
 #[test]
 fn an_element_missing_from_one_late_read_is_seen() {
     let mut events = events(SET_FULL);
-    change_sets(&mut events, |place, elements| {
-        if place == 150 {
+    change_sets(&mut events, |index, elements| {
+        if index == 150 {
             elements.remove(0);
         }
     });
@@ -222,20 +222,20 @@ fn an_element_missing_from_one_late_read_is_seen() {
 #[test]
 fn an_addition_of_unknown_end_that_is_seen_once_has_vanished() {
     let mut events = events(SET_FULL);
-    let mut gone = None;
+    let mut removed = None;
     change_sets(&mut events, |_, elements| {
-        // Of the first read that has any it stays, of all others it goes.
-        match &gone {
-            None => gone = elements.first().cloned(),
-            Some(gone) => elements.retain(|it| it != gone),
+        // Keep the element in the first non-empty read and remove it from all later ones.
+        match &removed {
+            None => removed = elements.first().cloned(),
+            Some(removed) => elements.retain(|element| element != removed),
         }
     });
     let added =
-        |it: &&mut Event| it.f == "add" && it.value.elements().map(|it| &it[1]) == gone.as_ref();
+        |entry: &&mut Event| entry.f == "add" && entry.value.elements().map(|pair| &pair[1]) == removed.as_ref();
     for event in events
         .iter_mut()
         .filter(added)
-        .filter(|it| it.kind == Kind::Ok)
+        .filter(|entry| entry.kind == Kind::Ok)
     {
         event.kind = Kind::Info;
     }

@@ -1,9 +1,8 @@
-//! Linearizability of single values: is there an order of all operations on a key, each at one moment
-//! between its beginning and its end, in which every read is right? Searched key by key.
+//! Checks each register for linearizability.
 //!
-//! Source: Wing and Gong 1993, with the memory of visited states of Lowe 2017. An operation that
-//! nobody knows the end of may take effect at any moment after its beginning, or never. The search is
-//! bounded: a key whose bound is hit is not proven, and that is said.
+//! Uses the search of Wing and Gong (1993) with Lowe's (2017) cache of visited states. An operation
+//! with an unknown outcome may take effect at any time after its invocation, or never. A key that
+//! exceeds the step limit is reported as unknown.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -11,10 +10,10 @@ use crate::history::{Edn, Kind, Operation};
 
 use super::verdict::{Finding, Verdict};
 
-/// Steps of the search for one key.
+/// Step limit of the search for one key.
 pub const STEPS: usize = 2_000_000;
 
-/// What an operation does to a value.
+/// An operation on a register.
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Read(Option<i64>),
@@ -23,7 +22,7 @@ enum Action {
 }
 
 impl Action {
-    /// The value after it; none if it cannot have been done on this one.
+    /// Returns the register's new value, or `None` if the action is impossible on `value`.
     fn after(self, value: Option<i64>) -> Option<Option<i64>> {
         match self {
             Action::Read(seen) => (seen == value).then_some(value),
@@ -33,10 +32,9 @@ impl Action {
     }
 }
 
-/// What a search found.
 enum Searched {
     Linearizable,
-    /// Stuck for good; at best until this operation had to be over.
+    /// No linearization exists. The furthest attempt stopped at the completion of this operation.
     Stuck(usize),
     BoundHit,
 }
@@ -45,14 +43,14 @@ enum Searched {
 pub fn check(operations: &[Operation], steps: usize) -> Verdict {
     let mut keys: BTreeMap<i64, Vec<(&Operation, Action)>> = BTreeMap::new();
     let mut verdict = Verdict::new("register", String::new());
-    for operation in operations.iter().filter(|it| it.kind != Kind::Fail) {
+    for operation in operations.iter().filter(|op| op.kind != Kind::Fail) {
         match parsed(operation) {
-            // A read without an answer tells nothing.
+            // A read with an unknown result constrains nothing.
             Some((_, Action::Read(_))) if operation.kind == Kind::Info => {}
             Some((key, action)) => keys.entry(key).or_default().push((operation, action)),
             None => verdict
                 .unknown
-                .push(format!("unreadable: {}", operation.told())),
+                .push(format!("could not parse operation: {}", operation.told())),
         }
     }
     let counted: usize = keys.values().map(Vec::len).sum();
@@ -69,12 +67,12 @@ pub fn check(operations: &[Operation], steps: usize) -> Verdict {
             Searched::BoundHit => {
                 verdict
                     .unknown
-                    .push(format!("key {key}: {steps} steps were not enough"));
+                    .push(format!("key {key}: the search exceeded {steps} steps"));
             }
         }
     }
-    // One is enough to read; the one with the fewest lines.
-    verdict.violations.sort_by_key(|it| it.evidence.len());
+    // Report only the shortest examples.
+    verdict.violations.sort_by_key(|finding| finding.evidence.len());
     verdict.violations.truncate(3);
     verdict
 }
@@ -96,9 +94,10 @@ fn parsed(operation: &Operation) -> Option<(i64, Action)> {
     Some((key.integer()?, action))
 }
 
-/// Beginnings and ends in order of time, as a list from which operations are taken and put back.
+/// Invocations and completions in time order, as a doubly linked list from which operations are
+/// removed and restored.
 struct Entries {
-    /// Operation and whether this is its end; entry 0 stands before the first.
+    /// The operation's index, and whether the entry is its completion. Entry 0 is the list head.
     all: Vec<(usize, bool)>,
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -109,29 +108,29 @@ struct Entries {
 impl Entries {
     fn new(operations: &[(&Operation, Action)]) -> Self {
         let mut timed = Vec::new();
-        for (place, (operation, _)) in operations.iter().enumerate() {
-            timed.push((operation.invoked, false, place));
-            timed.push((operation.completed.unwrap_or(u64::MAX), true, place));
+        for (index, (operation, _)) in operations.iter().enumerate() {
+            timed.push((operation.invoked, false, index));
+            timed.push((operation.completed.unwrap_or(u64::MAX), true, index));
         }
-        // At one moment beginnings come first: that allows more, never less.
+        // On a tie, invocations sort first. This permits more orders, never fewer.
         timed.sort_unstable();
         let mut entries = Self {
             all: vec![(usize::MAX, false)],
             next: (1..=timed.len() + 1).collect(),
             previous: (0..=timed.len() + 1)
-                .map(|it: usize| it.saturating_sub(1))
+                .map(|i: usize| i.saturating_sub(1))
                 .collect(),
             begin: vec![0; operations.len()],
             end: vec![0; operations.len()],
         };
-        for (_, is_end, place) in timed {
+        for (_, is_end, index) in timed {
             let slot = if is_end {
                 &mut entries.end
             } else {
                 &mut entries.begin
             };
-            slot[place] = entries.all.len();
-            entries.all.push((place, is_end));
+            slot[index] = entries.all.len();
+            entries.all.push((index, is_end));
         }
         entries
     }
@@ -162,26 +161,26 @@ fn search(operations: &[(&Operation, Action)], steps: usize) -> Searched {
     let mut stuck = 0;
     let mut entry = entries.next[0];
     for _ in 0..steps {
-        let Some((place, is_end)) = entries.all.get(entry).copied() else {
+        let Some((index, is_end)) = entries.all.get(entry).copied() else {
             return Searched::Linearizable;
         };
         if !is_end {
-            if let Some(after) = operations[place].1.after(value) {
-                done[place / 64] |= 1 << (place % 64);
+            if let Some(after) = operations[index].1.after(value) {
+                done[index / 64] |= 1 << (index % 64);
                 if visited.insert((done.clone(), after)) {
-                    path.push((place, value));
+                    path.push((index, value));
                     value = after;
-                    entries.take(place);
+                    entries.take(index);
                     entry = entries.next[0];
                     continue;
                 }
-                done[place / 64] &= !(1 << (place % 64));
+                done[index / 64] &= !(1 << (index % 64));
             }
             entry = entries.next[entry];
             continue;
         }
-        // Ends that nobody knows come last: all others are placed.
-        if operations[place].0.completed.is_none() {
+        // Unknown completions sort last, so every other operation has been linearized.
+        if operations[index].0.completed.is_none() {
             return Searched::Linearizable;
         }
         stuck = stuck.max(entry);
@@ -196,28 +195,28 @@ fn search(operations: &[(&Operation, Action)], steps: usize) -> Searched {
     Searched::BoundHit
 }
 
-/// The operation that finds no place, what overlaps it, and the last three before.
+/// Describes the operation that cannot be linearized, the concurrent ones and the three before.
 fn evidence(operations: &[(&Operation, Action)], at: usize) -> Vec<String> {
     let stuck = operations[at].0;
     let end = stuck.completed.unwrap_or(u64::MAX);
     let mut before: Vec<&Operation> = Vec::new();
-    let mut beside: Vec<&Operation> = Vec::new();
-    for (operation, _) in operations.iter().filter(|it| it.0.invoked <= end) {
+    let mut concurrent: Vec<&Operation> = Vec::new();
+    for (operation, _) in operations.iter().filter(|op| op.0.invoked <= end) {
         match operation.completed {
             Some(completed) if completed < stuck.invoked => before.push(operation),
             _ if std::ptr::eq(*operation, stuck) => {}
-            _ => beside.push(operation),
+            _ => concurrent.push(operation),
         }
     }
-    before.sort_by_key(|it| it.completed);
+    before.sort_by_key(|op| op.completed);
     let last = before.iter().rev().take(3).rev();
-    let mut lines: Vec<String> = last.map(|it| format!("before: {}", it.told())).collect();
+    let mut lines: Vec<String> = last.map(|op| format!("before: {}", op.told())).collect();
     lines.extend(
-        beside
+        concurrent
             .iter()
-            .map(|it| format!("at the same time: {}", it.told())),
+            .map(|op| format!("concurrent: {}", op.told())),
     );
-    lines.push(format!("has no place: {}", stuck.told()));
+    lines.push(format!("not linearizable: {}", stuck.told()));
     lines
 }
 

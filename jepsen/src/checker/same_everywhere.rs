@@ -1,22 +1,21 @@
-//! At the end all members are equal: the same rows with the same marks, the same bytes of WAL, the same
-//! history of timelines.
+//! Checks that all members end with identical rows, WAL and timeline histories.
 
 use cluster_tests::compare::Comparison;
 
 use super::{Finding, Verdict};
 
-/// Judges what differs.
+/// Reports each difference as a violation.
 pub fn check(found: &Comparison) -> Verdict {
-    let looked_at = format!(
-        "{} rows on the primary, {} segments of WAL compared byte by byte",
+    let summary = format!(
+        "{} rows on the primary, {} WAL segments compared byte for byte",
         found.rows, found.segments
     );
-    let mut verdict = Verdict::new("same everywhere", looked_at);
+    let mut verdict = Verdict::new("same everywhere", summary);
     let rows = found.differing.iter();
     let rows =
         rows.map(|(member, rows)| format!("{member} differs from the primary in {rows} rows"));
-    let wal = found.wal.iter().map(|what| format!("WAL: {what}"));
-    let all = rows.chain(wal).map(|what| Finding::new(&what, []));
+    let wal = found.wal.iter().map(|difference| format!("WAL: {difference}"));
+    let all = rows.chain(wal).map(|difference| Finding::new(&difference, []));
     verdict.violations.extend(all);
     verdict
 }

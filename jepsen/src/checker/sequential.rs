@@ -1,5 +1,7 @@
-//! Chains of writes, each begun after the one before was acknowledged: whoever finds a link, on whatever member, finds
-//! all older ones afterwards, and at the end none that was acknowledged is missing.
+//! Checks chains of writes, each sent after the previous one was acknowledged.
+//!
+//! A reader that finds a link, on any member, must then find all earlier links. The final reads
+//! must contain every acknowledged link.
 
 use std::collections::BTreeMap;
 
@@ -7,79 +9,79 @@ use crate::history::{Edn, Kind, Operation};
 
 use super::verdict::Verdict;
 
-/// Chains, with the links that were found.
+/// Chain numbers, each with the links that a read found.
 type Chains = Vec<(i64, Vec<i64>)>;
 
-/// Checks every look at a chain.
+/// Checks every read of a chain.
 pub fn check(operations: &[Operation]) -> Verdict {
-    let write = |it: &Operation| match it.value.numbers().as_deref() {
-        Some([chain, link]) if it.f == "write" => Some((*chain, *link)),
+    let write = |entry: &Operation| match entry.value.numbers().as_deref() {
+        Some([chain, link]) if entry.f == "write" => Some((*chain, *link)),
         _ => None,
     };
     let writes: BTreeMap<(i64, i64), &Operation> = operations
         .iter()
-        .filter_map(|it| Some((write(it)?, it)))
+        .filter_map(|entry| Some((write(entry)?, entry)))
         .collect();
-    let looks: Vec<(&Operation, Chains)> = operations
+    let reads: Vec<(&Operation, Chains)> = operations
         .iter()
-        .filter(|it| it.kind == Kind::Ok)
-        .filter_map(|it| Some((it, looked(it)?)))
+        .filter(|entry| entry.kind == Kind::Ok)
+        .filter_map(|entry| Some((entry, looked(entry)?)))
         .collect();
-    let chains: usize = looks.iter().map(|(_, chains)| chains.len()).sum();
-    let looked_at = format!(
-        "{} writes, {} looks at {chains} chains",
+    let chains: usize = reads.iter().map(|(_, chains)| chains.len()).sum();
+    let summary = format!(
+        "{} writes, {} reads of {chains} chains",
         writes.len(),
-        looks.len()
+        reads.len()
     );
-    let mut verdict = Verdict::new("sequential", looked_at);
-    for (look, chains) in &looks {
-        let short = |chain: i64, links: &[i64]| {
-            let at = look.completed.unwrap_or(0);
+    let mut verdict = Verdict::new("sequential", summary);
+    for (read, chains) in &reads {
+        let describe = |chain: i64, links: &[i64]| {
+            let at = read.completed.unwrap_or(0);
             format!(
                 "chain {chain}: {links:?} seen by process {} at {at} ns",
-                look.process
+                read.process
             )
         };
         for (chain, links) in chains {
             for link in links {
                 let is_sent = writes
                     .get(&(*chain, *link))
-                    .is_some_and(|it| it.kind != Kind::Fail && Some(it.invoked) < look.completed);
+                    .is_some_and(|entry| entry.kind != Kind::Fail && Some(entry.invoked) < read.completed);
                 if !is_sent {
-                    verdict.note("never-written", vec![short(*chain, links)]);
+                    verdict.note("never-written", vec![describe(*chain, links)]);
                 }
             }
             let newest = links.iter().max().copied().unwrap_or(0);
             if let Some(gap) = (0..newest).find(|link| !links.contains(link)) {
-                let told = writes.get(&(*chain, gap)).map(|it| it.told());
-                let evidence = [Some(short(*chain, links)), told];
+                let description = writes.get(&(*chain, gap)).map(|entry| entry.told());
+                let evidence = [Some(describe(*chain, links)), description];
                 verdict.note("gap", evidence.into_iter().flatten());
             }
         }
-        if look.f != "read-all" {
+        if read.f != "read-all" {
             continue;
         }
         let has = |(chain, link): &(i64, i64)| {
-            let found = chains.iter().find(|(it, _)| it == chain);
+            let found = chains.iter().find(|(entry, _)| entry == chain);
             found.is_some_and(|(_, links)| links.contains(link))
         };
-        let mut acknowledged = writes.iter().filter(|(_, it)| it.kind == Kind::Ok);
-        if let Some((_, lost)) = acknowledged.find(|(place, _)| !has(place)) {
+        let mut acknowledged = writes.iter().filter(|(_, entry)| entry.kind == Kind::Ok);
+        if let Some((_, lost)) = acknowledged.find(|(key, _)| !has(key)) {
             verdict.note("lost-write", vec![lost.told()]);
         }
     }
     verdict
 }
 
-/// The chains of one look, with what was found of them.
-fn looked(look: &Operation) -> Option<Chains> {
+/// Parses the result of a read.
+fn looked(read: &Operation) -> Option<Chains> {
     let chain = |value: &Edn| match value.elements() {
         Some([chain, links]) => Some((chain.integer()?, links.numbers()?)),
         _ => None,
     };
-    match look.f.as_str() {
-        "read" => Some(vec![chain(&look.value)?]),
-        "read-all" => look.value.elements()?.iter().map(chain).collect(),
+    match read.f.as_str() {
+        "read" => Some(vec![chain(&read.value)?]),
+        "read-all" => read.value.elements()?.iter().map(chain).collect(),
         _ => None,
     }
 }
@@ -91,7 +93,7 @@ mod tests {
 
     fn anomalies(text: &str) -> Vec<String> {
         let found = check(&history(text)).violations;
-        found.into_iter().map(|it| it.anomaly).collect()
+        found.into_iter().map(|finding| finding.anomaly).collect()
     }
 
     const WRITTEN: &str =

@@ -1,5 +1,7 @@
-//! Sets in real time: what was acknowledged is in every read that begins later, what was read once is in every later
-//! read, and nothing is read that nobody added. Read on the primary all the time, at the end on every member.
+//! Checks sets in real time. An element that was acknowledged or read must be in every later read,
+//! and no read may contain an element that was never added.
+//!
+//! Sets are read continuously on the primary, and on every member at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,24 +9,24 @@ use crate::history::{Edn, Kind, Operation};
 
 use super::verdict::Verdict;
 
-/// What may be seen and be gone later.
+/// Which elements may disappear after they were read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Vanishing {
-    /// Nothing.
+    /// No element may disappear.
     Never,
-    /// An addition whose end nobody knows: its client cancelled it, and a commit that no longer waits is seen
-    /// before any standby has it [A6].
+    /// Elements whose addition has an unknown outcome. If a client cancels the wait for synchronous
+    /// replication, the commit becomes visible before any standby has it.
     OfUnknown,
 }
 
-/// One set: who added what, and who read it.
+/// The additions and reads of one set.
 #[derive(Default)]
 struct Set<'a> {
     adds: BTreeMap<i64, &'a Operation>,
     reads: Vec<(&'a Operation, u64, BTreeSet<i64>)>,
 }
 
-/// Checks every set by itself.
+/// Checks each set independently.
 pub fn check(operations: &[Operation], property: &str, vanishing: Vanishing) -> Verdict {
     let mut sets: BTreeMap<i64, Set> = BTreeMap::new();
     for operation in operations {
@@ -42,22 +44,22 @@ pub fn check(operations: &[Operation], property: &str, vanishing: Vanishing) -> 
             _ => {}
         }
     }
-    let count = |it: Kind| {
+    let count = |kind: Kind| {
         operations
             .iter()
-            .filter(move |o| o.f == "add" && o.kind == it)
+            .filter(move |o| o.f == "add" && o.kind == kind)
     };
-    let warned = count(Kind::Info).filter(|it| it.get("acked-with-warning").is_some());
-    let looked_at = format!(
-        "{} sets, {} reads; {} additions acknowledged, {} of unknown end, {} of these with the warning of a \
-         cancelled wait",
+    let warned = count(Kind::Info).filter(|op| op.get("acked-with-warning").is_some());
+    let summary = format!(
+        "{} sets, {} reads; {} additions acknowledged, {} with an unknown outcome, {} of \
+         these with a cancelled wait for replication",
         sets.len(),
         sets.values().map(|set| set.reads.len()).sum::<usize>(),
         count(Kind::Ok).count(),
         count(Kind::Info).count(),
         warned.count()
     );
-    let mut verdict = Verdict::new(property, looked_at);
+    let mut verdict = Verdict::new(property, summary);
     for set in sets.values() {
         judge(set, vanishing, &mut verdict);
     }
@@ -65,7 +67,7 @@ pub fn check(operations: &[Operation], property: &str, vanishing: Vanishing) -> 
 }
 
 fn judge(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
-    // The read that saw an element first, as far as anybody can tell from its end.
+    // For each element, the earliest completed read that contains it.
     let mut first_seen: BTreeMap<i64, (&Operation, u64)> = BTreeMap::new();
     for (read, completed, elements) in &set.reads {
         for element in elements {
@@ -83,13 +85,13 @@ fn judge(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
         }
     }
     for (read, _, elements) in &set.reads {
-        let missing = set.adds.iter().filter(|(it, _)| !elements.contains(it));
+        let missing = set.adds.iter().filter(|(added, _)| !elements.contains(added));
         for (element, add) in missing {
             let acknowledged = add.completed.filter(|_| add.kind == Kind::Ok);
             if acknowledged.is_some_and(|at| at < read.invoked) {
                 verdict.note(
                     "missing-after-acknowledged",
-                    vec![add.told(), read.told(), format!("it lacks {element}")],
+                    vec![add.told(), read.told(), format!("the read lacks {element}")],
                 );
             }
             let may_vanish = vanishing == Vanishing::OfUnknown && add.kind == Kind::Info;
@@ -113,7 +115,7 @@ mod tests {
 
     fn anomalies(text: &str, vanishing: Vanishing) -> Vec<String> {
         let found = check(&history(text), "set-full", vanishing).violations;
-        found.into_iter().map(|it| it.anomaly).collect()
+        found.into_iter().map(|finding| finding.anomaly).collect()
     }
 
     const ADDED: &str = "0 invoke add [1 7] / 0 ok add [1 7] / ";
@@ -141,7 +143,7 @@ mod tests {
                    2 invoke read [1 nil] / 2 ok read [1 []]";
         assert_eq!(anomalies(bad, Vanishing::Never), ["vanished"]);
         assert!(anomalies(bad, Vanishing::OfUnknown).is_empty());
-        // Two reads at the same time say nothing.
+        // Concurrent reads may differ.
         let good = "0 invoke add [1 7] / 0 info add [1 7] / 1 invoke read [1 nil] / 2 invoke read [1 nil] / \
                     1 ok read [1 [7]] / 2 ok read [1 []]";
         assert!(anomalies(good, Vanishing::Never).is_empty());

@@ -1,18 +1,18 @@
-//! What a checker says: a property, how much it looked at, and what it found.
+//! The result of checking one property.
 
 use std::fmt;
 
-/// Evidence against a property, as short as there is.
+/// An anomaly with minimal evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The anomaly's name, as Adya's and Elle's.
+    /// The anomaly's name, following Adya and Elle where applicable.
     pub anomaly: String,
-    /// One line for each operation that it takes to see it.
+    /// One line for each operation involved.
     pub evidence: Vec<String>,
 }
 
 impl Finding {
-    /// With its evidence.
+    /// Creates a finding.
     pub fn new(anomaly: &str, evidence: impl IntoIterator<Item = String>) -> Self {
         Self {
             anomaly: anomaly.to_owned(),
@@ -30,69 +30,70 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What became of a property.
+/// The result of checking one property.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
-    /// Which.
+    /// The property's name.
     pub property: String,
-    /// What was looked at.
+    /// A summary of the data that was checked.
     pub looked_at: String,
-    /// What must not be.
+    /// Anomalies that violate the property.
     pub violations: Vec<Finding>,
-    /// What may be in this mode or at this level, and was.
+    /// Anomalies that the durability mode or isolation level allows.
     pub allowed: Vec<Finding>,
-    /// Why it is not proven although nothing was found. Counts as not proven.
+    /// Reasons why the check is inconclusive. Any entry fails the verdict.
     pub unknown: Vec<String>,
 }
 
 impl Verdict {
-    /// Nothing found yet.
-    pub fn new(property: &str, looked_at: String) -> Self {
+    /// Creates a verdict without findings.
+    pub fn new(property: &str, summary: String) -> Self {
         Self {
             property: property.to_owned(),
-            looked_at,
+            looked_at: summary,
             ..Self::default()
         }
     }
 
-    /// A violation with its evidence; of each anomaly the first is enough.
+    /// Records a violation, unless one with the same anomaly is already recorded.
     pub fn note(&mut self, anomaly: &str, evidence: impl IntoIterator<Item = String>) {
-        if self.violations.iter().all(|it| it.anomaly != anomaly) {
+        if self.violations.iter().all(|finding| finding.anomaly != anomaly) {
             self.violations.push(Finding::new(anomaly, evidence));
         }
     }
 
-    /// Nothing is against it, and it was looked at in full.
+    /// Whether the check was complete and found no violation.
     pub fn is_good(&self) -> bool {
         self.violations.is_empty() && self.unknown.is_empty()
     }
 
-    /// What was found may be: in a mode that promises nothing of it. Nor has a search to come to its end then:
-    /// where rows were lost there is more to find than it can.
+    /// Marks all violations as allowed, for a mode that does not guarantee the property. Incomplete
+    /// searches are allowed too, because lost rows can cause more anomalies than the step limit
+    /// covers.
     pub fn forgiven(mut self) -> Self {
         self.allowed.append(&mut self.violations);
-        let given_up = self.unknown.drain(..).map(|why| Finding::new(&why, []));
-        self.allowed.extend(given_up);
+        let inconclusive = self.unknown.drain(..).map(|reason| Finding::new(&reason, []));
+        self.allowed.extend(inconclusive);
         self
     }
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = match (self.violations.is_empty(), self.unknown.is_empty()) {
+        let status = match (self.violations.is_empty(), self.unknown.is_empty()) {
             (true, true) => "holds",
             (true, false) => "UNKNOWN",
             (false, _) => "VIOLATED",
         };
-        write!(f, "{}: {word} ({})", self.property, self.looked_at)?;
+        write!(f, "{}: {status} ({})", self.property, self.looked_at)?;
         for finding in &self.violations {
             write!(f, "\n    VIOLATION {finding}")?;
         }
-        for why in &self.unknown {
-            write!(f, "\n    not proven: {why}")?;
+        for reason in &self.unknown {
+            write!(f, "\n    inconclusive: {reason}")?;
         }
         for finding in &self.allowed {
-            write!(f, "\n    seen, and allowed: {finding}")?;
+            write!(f, "\n    allowed: {finding}")?;
         }
         Ok(())
     }

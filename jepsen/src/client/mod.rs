@@ -1,4 +1,4 @@
-//! Clients of the cluster: a session on one server, and what its answers mean.
+//! Client sessions and the classification of their results.
 
 mod outcome;
 mod session;

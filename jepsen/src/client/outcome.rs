@@ -1,60 +1,61 @@
-//! What an observation means for the operation: the table of `OUTCOMES.md` as one function. A wrong line
-//! here is the commonest way for a suite to find what is not there, or not to find what is.
+//! Classifies an operation's result according to the table in `OUTCOMES.md`.
+//!
+//! A wrong entry here causes false anomalies or hides real ones.
 
 use crate::history::{Edn, Kind};
 
-/// How far an operation had got when the observation was made. Connecting is no operation: one is begun
-/// on an open session.
+/// How far an operation had progressed. Connecting is not part of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// In an open transaction, or the operation only reads: nothing it did can last without more.
+    /// The transaction is still open or the operation is read-only, so nothing can have committed.
     Before,
-    /// COMMIT, or a statement that commits itself, was sent.
+    /// COMMIT or an autocommit statement was sent.
     Commit,
 }
 
 /// What a client observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
-    /// A command tag without a warning about a wait for a standby.
+    /// A command tag without a warning about synchronous replication.
     Done,
-    /// A command tag, and the warning that a wait for a standby was cancelled [A6].
+    /// A command tag with the warning that the wait for synchronous replication was cancelled. The
+    /// commit may exist only on the primary.
     DoneUnconfirmed,
     /// An error with this SQLSTATE.
     Refused(String),
-    /// The connection ended, or there was no answer in time.
+    /// The connection closed or the statement timed out.
     Lost,
 }
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// `Ok`, `Fail` or `Info`.
     pub kind: Kind,
-    /// What goes into the event beside it.
+    /// Additional fields for the event.
     pub more: Vec<(String, Edn)>,
 }
 
 impl Outcome {
-    /// Whether it took effect.
+    /// Whether the operation took effect.
     pub fn is_ok(&self) -> bool {
         self.kind == Kind::Ok
     }
 }
 
-/// The table.
+/// Classifies an observation.
 pub fn outcome(stage: Stage, observed: &Observed) -> Outcome {
     let kind = match (stage, observed) {
         (Stage::Before | Stage::Commit, Observed::Done) => Kind::Ok,
         (Stage::Commit, Observed::DoneUnconfirmed) => Kind::Info,
-        // Nothing was committed, so nothing was left unconfirmed.
+        // Nothing was committed, so the warning is irrelevant.
         (Stage::Before, Observed::DoneUnconfirmed) => Kind::Ok,
         (Stage::Before, _) => Kind::Fail,
         (Stage::Commit, Observed::Refused(state)) => refused_commit(state),
         (Stage::Commit, Observed::Lost) => Kind::Info,
     };
     let word = |name: &str, word: &str| (name.to_owned(), Edn::keyword(word));
-    let more = match observed {
+    let extra = match observed {
         Observed::Done => Vec::new(),
         Observed::DoneUnconfirmed => {
             vec![("acked-with-warning".to_owned(), Edn::Bool(true))]
@@ -68,23 +69,23 @@ pub fn outcome(stage: Stage, observed: &Observed) -> Outcome {
         }
         Observed::Lost => vec![word("error", "connection-lost-before-commit")],
     };
-    Outcome { kind, more }
+    Outcome { kind, more: extra }
 }
 
-/// Errors that PostgreSQL raises before the record of the commit exists are a `Fail`; all that are not
-/// known to be are `Info`.
+/// Returns `Fail` for errors that PostgreSQL is known to raise before it writes the commit record,
+/// and `Info` for all others.
 fn refused_commit(state: &str) -> Kind {
     match state {
         // Serialization failure, deadlock, read-only transaction, not accepting connections.
         "40001" | "40P01" | "25006" | "57P03" => Kind::Fail,
-        // Constraint; value; name or syntax: the statement itself was refused.
+        // Constraint violation, data exception or syntax error: the statement itself was rejected.
         _ if ["23", "22", "42"]
             .iter()
             .any(|class| state.starts_with(class)) =>
         {
             Kind::Fail
         }
-        // 57014 (cancelled), 57P01, 57P02, 08…, 53…, XX… and what is not known.
+        // 57014 (cancelled), 57P01, 57P02, classes 08, 53 and XX, and any other code.
         _ => Kind::Info,
     }
 }

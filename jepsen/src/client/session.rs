@@ -1,4 +1,4 @@
-//! A session on one server: statements as text, each with what became of it.
+//! A session that runs SQL statements on one server and classifies their results.
 
 use std::time::Duration;
 
@@ -13,14 +13,13 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use super::{Observed, Outcome, Stage, outcome};
 use crate::history::Edn;
 
-/// How long a connection attempt may take.
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
-/// How long a statement may take before the session is given up: longer than a deadlock is looked for.
+/// Longer than `deadlock_timeout`. The session is abandoned when it expires.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(3);
-/// Pause after a session that could not be opened: attempts cost the machine server processes.
+/// Delay after a failed connection attempt, because each attempt forks a backend.
 const TRY_AGAIN: Duration = Duration::from_millis(100);
 
-/// Where servers are.
+/// The servers that a client can connect to.
 #[derive(Clone, Debug)]
 pub struct Places {
     servers: Vec<(String, String)>,
@@ -28,7 +27,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// Every member with PostgreSQL.
+    /// Lists every member that runs PostgreSQL.
     pub fn of(cluster: &Cluster) -> Self {
         let databases = cluster.members.iter().filter(|member| !member.is_witness);
         let server =
@@ -39,34 +38,34 @@ impl Places {
         }
     }
 
-    /// One of them only.
-    pub fn only(&self, place: usize) -> Self {
+    /// Restricts the list to the server at `index`.
+    pub fn only(&self, index: usize) -> Self {
         Self {
-            servers: vec![self.servers[place].clone()],
+            servers: vec![self.servers[index].clone()],
             login: self.login.clone(),
         }
     }
 
-    /// How many.
+    /// The number of servers.
     pub fn len(&self) -> usize {
         self.servers.len()
     }
 
-    /// A session on the server that takes writes: each place is tried in turn, from `*turn` on. None
-    /// if that one does not.
+    /// Connects to the server selected by `turn` if it accepts writes. Otherwise advances `turn`
+    /// and returns `None`.
     pub async fn primary(&self, turn: &mut usize) -> Option<Session> {
         self.open(turn, TargetSessionAttrs::ReadWrite).await
     }
 
-    /// A session on the next place, whatever it is.
+    /// Like [`Self::primary`], but accepts a server in any role.
     pub async fn any(&self, turn: &mut usize) -> Option<Session> {
         self.open(turn, TargetSessionAttrs::Any).await
     }
 
-    async fn open(&self, turn: &mut usize, wanted: TargetSessionAttrs) -> Option<Session> {
+    async fn open(&self, turn: &mut usize, attrs: TargetSessionAttrs) -> Option<Session> {
         let (name, address) = &self.servers[*turn % self.servers.len()];
         let mut config = self.login.config(address, POSTGRES_PORT);
-        config.target_session_attrs(wanted);
+        config.target_session_attrs(attrs);
         match sql::connect_and_listen(&config, CONNECT_LIMIT).await {
             Ok((client, notices)) => Some(Session {
                 client,
@@ -93,24 +92,24 @@ pub struct Session {
 }
 
 impl Session {
-    /// From now on each statement is cancelled when it has not ended after so long.
+    /// Cancels each subsequent statement that runs longer than `after`.
     pub fn cancelling(mut self, after: Option<Duration>) -> Self {
         self.cancel_after = after;
         self
     }
 
-    /// Whether it can be used no longer.
+    /// Whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
 
-    /// What an event says of where it was done.
+    /// The event fields that identify the server.
     pub fn facts(&self) -> Vec<(String, Edn)> {
         vec![("node".to_owned(), Edn::Text(self.node.clone()))]
     }
 
-    /// Sends a statement; its rows, or what became of the operation. After `Err` of a stage `Before` a
-    /// transaction has to be ended with [`Session::give_up`].
+    /// Runs a statement and returns its rows, or the outcome if it did not succeed. After an error
+    /// before the commit, the caller must end an open transaction with `rollback`.
     pub async fn ask(&self, stage: Stage, sql: &str) -> Result<Vec<Vec<String>>, Outcome> {
         let (rows, observed) = self.observe(sql).await;
         let mut found = outcome(stage, &observed);
@@ -121,7 +120,7 @@ impl Session {
         Err(found)
     }
 
-    /// Ends a transaction that is not to be committed. A session that cannot do that is closed.
+    /// Rolls back the transaction, or closes the session if that fails.
     pub async fn give_up(self) -> Option<Self> {
         match self.observe("ROLLBACK").await.1 {
             Observed::Done if !self.is_closed() => Some(self),
@@ -131,12 +130,12 @@ impl Session {
 
     async fn observe(&self, sql: &str) -> (Vec<Vec<String>>, Observed) {
         self.notices.take();
-        let answer = tokio::time::timeout(STATEMENT_LIMIT, self.answer(sql)).await;
-        let warned = self.notices.take();
-        match answer {
+        let result = tokio::time::timeout(STATEMENT_LIMIT, self.answer(sql)).await;
+        let warnings = self.notices.take();
+        match result {
             Ok(Ok(messages)) => {
-                let is_unconfirmed = warned.iter().any(|text| text.starts_with(CANCELLED));
-                let observed = match is_unconfirmed {
+                let is_unreplicated = warnings.iter().any(|text| text.starts_with(CANCELLED));
+                let observed = match is_unreplicated {
                     true => Observed::DoneUnconfirmed,
                     false => Observed::Done,
                 };
@@ -150,39 +149,40 @@ impl Session {
         }
     }
 
-    /// The cancel request has been taken before the answer counts, or it would meet the next statement.
+    /// Runs a statement. Waits for any cancel request to complete, so that it cannot hit the next
+    /// statement.
     async fn answer(&self, sql: &str) -> Result<Vec<SimpleQueryMessage>, tokio_postgres::Error> {
-        let asked = self.client.simple_query(sql);
+        let query = self.client.simple_query(sql);
         let Some(after) = self.cancel_after else {
-            return asked.await;
+            return query.await;
         };
-        tokio::pin!(asked);
+        tokio::pin!(query);
         tokio::select! {
-            answer = &mut asked => return answer,
+            result = &mut query => return result,
             () = tokio::time::sleep(after) => {}
         }
         let token = self.client.cancel_token();
         let cancel = tokio::time::timeout(CONNECT_LIMIT, token.cancel_query(NoTls));
-        tokio::join!(asked, cancel).0
+        tokio::join!(query, cancel).0
     }
 }
 
-/// Columns as text; NULL as nothing.
+/// Returns a row's columns as text, with NULL as the empty string.
 fn row(message: &SimpleQueryMessage) -> Option<Vec<String>> {
     let SimpleQueryMessage::Row(row) = message else {
         return None;
     };
-    let column = |place| row.get(place).unwrap_or_default().to_owned();
+    let column = |index| row.get(index).unwrap_or_default().to_owned();
     Some((0..row.len()).map(column).collect())
 }
 
-/// The numbers of `{1,2}`.
+/// Parses a PostgreSQL integer array such as `{1,2}`.
 ///
 /// # Errors
-/// It is no array of numbers.
+/// The text is not an array of integers.
 pub fn array(text: &str) -> Result<Vec<i64>> {
-    let inside = text.strip_prefix('{').and_then(|it| it.strip_suffix('}'));
-    let inside = inside.with_context(|| format!("no array: {text:?}"))?;
-    let elements = inside.split(',').filter(|it| !it.is_empty());
-    elements.map(|it| it.parse().context("a number")).collect()
+    let inside = text.strip_prefix('{').and_then(|part| part.strip_suffix('}'));
+    let inside = inside.with_context(|| format!("invalid array {text:?}"))?;
+    let elements = inside.split(',').filter(|part| !part.is_empty());
+    elements.map(|part| part.parse().context("array element is not an integer")).collect()
 }

@@ -1,47 +1,47 @@
-//! The part of EDN that histories need, written and read: nil, booleans, whole numbers, keywords,
-//! texts, vectors and maps.
+//! Reads and writes the subset of EDN that histories use: nil, booleans, integers, keywords,
+//! strings, vectors and maps.
 
 use std::fmt;
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// A value.
+/// An EDN value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Edn {
-    /// Nothing known.
+    /// `nil`.
     Nil,
     /// `true`, `false`.
     Bool(bool),
     /// `7`.
     Integer(i64),
-    /// `:append`, kept without its colon.
+    /// `:append`, stored without the colon.
     Keyword(String),
     /// `"n2"`.
     Text(String),
     /// `[1 2]`.
     Vector(Vec<Edn>),
-    /// `{:a 1}`, in the order it was written.
+    /// `{:a 1}`, in insertion order.
     Map(Vec<(Edn, Edn)>),
 }
 
 impl Edn {
-    /// A keyword.
+    /// Creates a keyword.
     pub fn keyword(word: &str) -> Self {
         Edn::Keyword(word.to_owned())
     }
 
-    /// A vector of whole numbers.
+    /// Creates a vector of integers.
     pub fn integers(numbers: impl IntoIterator<Item = i64>) -> Self {
         Edn::Vector(numbers.into_iter().map(Edn::Integer).collect())
     }
 
-    /// A map with keywords as keys.
+    /// Creates a map with keywords as keys.
     pub fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Edn)>) -> Self {
         let entries = entries.into_iter();
-        Edn::Map(entries.map(|(key, it)| (Edn::keyword(key), it)).collect())
+        Edn::Map(entries.map(|(key, value)| (Edn::keyword(key), value)).collect())
     }
 
-    /// The number, if it is one.
+    /// The value of an integer.
     pub fn integer(&self) -> Option<i64> {
         match self {
             Edn::Integer(number) => Some(*number),
@@ -49,7 +49,7 @@ impl Edn {
         }
     }
 
-    /// The word of a keyword, or a text.
+    /// The text of a keyword or string.
     pub fn word(&self) -> Option<&str> {
         match self {
             Edn::Keyword(word) | Edn::Text(word) => Some(word),
@@ -57,7 +57,7 @@ impl Edn {
         }
     }
 
-    /// The elements, if it is a vector.
+    /// The elements of a vector.
     pub fn elements(&self) -> Option<&[Edn]> {
         match self {
             Edn::Vector(elements) => Some(elements),
@@ -65,29 +65,29 @@ impl Edn {
         }
     }
 
-    /// The numbers of a vector of numbers.
+    /// The elements of a vector of integers.
     pub fn numbers(&self) -> Option<Vec<i64>> {
         self.elements()?.iter().map(Edn::integer).collect()
     }
 
-    /// What a map has under a keyword.
+    /// Looks up a keyword in a map.
     pub fn get(&self, key: &str) -> Option<&Edn> {
         let Edn::Map(entries) = self else { return None };
         let found = entries
             .iter()
-            .find(|(it, _)| matches!(it, Edn::Keyword(word) if word == key));
+            .find(|(name, _)| matches!(name, Edn::Keyword(word) if word == key));
         found.map(|(_, value)| value)
     }
 
-    /// Reads one value, and nothing after it.
+    /// Parses exactly one value.
     ///
     /// # Errors
-    /// It is no EDN, or of a kind that histories do not use.
+    /// The text is not in the supported subset of EDN.
     pub fn parse(text: &str) -> Result<Self> {
         let mut reader = Reader { rest: text };
         let value = reader.value()?;
         reader.skip();
-        ensure!(reader.rest.is_empty(), "text after it: {:?}", reader.rest);
+        ensure!(reader.rest.is_empty(), "unexpected text after the EDN value: {:?}", reader.rest);
         Ok(value)
     }
 }
@@ -96,7 +96,7 @@ impl fmt::Display for Edn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Edn::Nil => f.write_str("nil"),
-            Edn::Bool(it) => write!(f, "{it}"),
+            Edn::Bool(flag) => write!(f, "{flag}"),
             Edn::Integer(number) => write!(f, "{number}"),
             Edn::Keyword(word) => write!(f, ":{word}"),
             Edn::Text(text) => {
@@ -105,17 +105,17 @@ impl fmt::Display for Edn {
             }
             Edn::Vector(elements) => {
                 f.write_str("[")?;
-                for (place, element) in elements.iter().enumerate() {
-                    let gap = if place > 0 { " " } else { "" };
-                    write!(f, "{gap}{element}")?;
+                for (index, element) in elements.iter().enumerate() {
+                    let separator = if index > 0 { " " } else { "" };
+                    write!(f, "{separator}{element}")?;
                 }
                 f.write_str("]")
             }
             Edn::Map(entries) => {
                 f.write_str("{")?;
-                for (place, (key, value)) in entries.iter().enumerate() {
-                    let gap = if place > 0 { " " } else { "" };
-                    write!(f, "{gap}{key} {value}")?;
+                for (index, (key, value)) in entries.iter().enumerate() {
+                    let separator = if index > 0 { " " } else { "" };
+                    write!(f, "{separator}{key} {value}")?;
                 }
                 f.write_str("}")
             }
@@ -123,13 +123,13 @@ impl fmt::Display for Edn {
     }
 }
 
-/// What is left to read.
+/// A parser over the remaining input.
 struct Reader<'a> {
     rest: &'a str,
 }
 
 impl<'a> Reader<'a> {
-    /// Commas are white space in EDN.
+    /// Skips whitespace, which in EDN includes commas.
     fn skip(&mut self) {
         self.rest = self
             .rest
@@ -149,10 +149,10 @@ impl<'a> Reader<'a> {
         }
         if self.take('{') {
             let flat = self.until('}')?;
-            ensure!(flat.len() % 2 == 0, "a key without a value");
+            ensure!(flat.len() % 2 == 0, "EDN map has a key without a value");
             let pairs = flat.chunks_exact(2);
             return Ok(Edn::Map(
-                pairs.map(|it| (it[0].clone(), it[1].clone())).collect(),
+                pairs.map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
             ));
         }
         if self.take('"') {
@@ -170,7 +170,7 @@ impl<'a> Reader<'a> {
             _ => {
                 let number = word.parse();
                 Ok(Edn::Integer(number.with_context(|| {
-                    format!("neither number nor word: {word:?}")
+                    format!("invalid EDN token {word:?}")
                 })?))
             }
         }
@@ -179,7 +179,7 @@ impl<'a> Reader<'a> {
     fn until(&mut self, end: char) -> Result<Vec<Edn>> {
         let mut elements = Vec::new();
         while !self.take(end) {
-            ensure!(!self.rest.is_empty(), "{end} is missing");
+            ensure!(!self.rest.is_empty(), "missing closing {end}");
             elements.push(self.value()?);
         }
         Ok(elements)
@@ -187,12 +187,12 @@ impl<'a> Reader<'a> {
 
     fn text(&mut self) -> Result<Edn> {
         let (mut text, mut is_escaped) = (String::new(), false);
-        for (place, c) in self.rest.char_indices() {
+        for (index, c) in self.rest.char_indices() {
             match (is_escaped, c) {
                 (true, 'n') => text.push('\n'),
                 (true, c) => text.push(c),
                 (false, '"') => {
-                    self.rest = &self.rest[place + 1..];
+                    self.rest = &self.rest[index + 1..];
                     return Ok(Edn::Text(text));
                 }
                 (false, '\\') => {
@@ -203,7 +203,7 @@ impl<'a> Reader<'a> {
             }
             is_escaped = false;
         }
-        bail!("a text without an end")
+        bail!("unterminated EDN string")
     }
 }
 
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(value.to_string(), text);
         assert_eq!(Edn::parse("[1, 2]").unwrap(), Edn::integers([1, 2]));
         let line = Edn::Text("one\ntwo".to_owned()).to_string();
-        assert!(!line.contains('\n'), "one event is one line");
+        assert!(!line.contains('\n'), "an event must fit on one line");
         assert_eq!(Edn::parse(&line).unwrap(), Edn::Text("one\ntwo".to_owned()));
     }
 

@@ -4,21 +4,21 @@ use anyhow::{Context, Result, bail};
 
 use super::Edn;
 
-/// What an event says of its operation.
+/// The type of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// It is about to be sent.
+    /// The operation is about to be sent.
     Invoke,
-    /// It took effect.
+    /// The operation took effect.
     Ok,
-    /// It took no effect, and never will.
+    /// The operation did not take effect and never will.
     Fail,
-    /// Nobody knows: it may take effect later.
+    /// The outcome is unknown; the operation may still take effect.
     Info,
 }
 
 impl Kind {
-    /// As histories have it.
+    /// The keyword used in history files.
     pub fn word(self) -> &'static str {
         match self {
             Kind::Invoke => "invoke",
@@ -28,42 +28,42 @@ impl Kind {
         }
     }
 
-    fn parse(word: &str) -> Result<Self> {
+    fn parse(name: &str) -> Result<Self> {
         let all = [Kind::Invoke, Kind::Ok, Kind::Fail, Kind::Info];
-        let found = all.into_iter().find(|kind| kind.word() == word);
-        found.with_context(|| format!("no type of event: {word}"))
+        let found = all.into_iter().find(|kind| kind.word() == name);
+        found.with_context(|| format!("unknown event type {name}"))
     }
 }
 
-/// Who did it. A process has one operation under way; after one that nobody knows the end of its number
-/// is not used again.
+/// The actor of an event. A process runs one operation at a time, and its number is retired after
+/// an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Process {
     /// A client.
     Client(i64),
-    /// The one that breaks things.
+    /// The fault injector.
     Nemesis,
 }
 
-/// An operation begun, or over.
+/// The invocation or completion of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Nanoseconds on the harness's clock.
+    /// Nanoseconds on the harness clock.
     pub time: u64,
-    /// Begun, or how it ended.
+    /// Invocation, or the outcome.
     pub kind: Kind,
-    /// By whom.
+    /// The process that ran the operation.
     pub process: Process,
-    /// What kind of operation.
+    /// The operation's name (Jepsen's `:f`).
     pub f: String,
-    /// Its arguments; with an answer, what was read.
+    /// The arguments and, on completion, the values read.
     pub value: Edn,
-    /// Other facts, by name: `node`, `error`, `sqlstate` …
+    /// Additional fields, such as `node`, `error` and `sqlstate`.
     pub more: Vec<(String, Edn)>,
 }
 
 impl Event {
-    /// Its line, as number `index` of a file.
+    /// Formats the event as entry `index` of a history file.
     pub fn line(&self, index: usize) -> String {
         let process = match self.process {
             Process::Client(number) => Edn::Integer(number),
@@ -78,49 +78,49 @@ impl Event {
             ("f", Edn::keyword(&self.f)),
             ("value", self.value.clone()),
         ];
-        let more = self.more.iter();
-        let more = more.map(|(key, value)| (key.as_str(), value.clone()));
-        Edn::map(fixed.into_iter().chain(more)).to_string()
+        let extra = self.more.iter();
+        let extra = extra.map(|(key, value)| (key.as_str(), value.clone()));
+        Edn::map(fixed.into_iter().chain(extra)).to_string()
     }
 
-    /// Reads a line.
+    /// Parses one line.
     ///
     /// # Errors
-    /// It is not one of a history.
+    /// The line is not a valid event.
     pub fn parse(line: &str) -> Result<Self> {
         let Edn::Map(entries) = Edn::parse(line)? else {
-            bail!("no map: {line}")
+            bail!("event is not an EDN map: {line}")
         };
         let (mut time, mut kind, mut process, mut f) = (None, None, None, None);
-        let (mut value, mut more) = (Edn::Nil, Vec::new());
+        let (mut value, mut extra) = (Edn::Nil, Vec::new());
         for (key, found) in entries {
-            match key.word().context("a key is a keyword")? {
+            match key.word().context("event key is not a keyword")? {
                 "index" => {}
-                "time" => time = found.integer().and_then(|it| u64::try_from(it).ok()),
+                "time" => time = found.integer().and_then(|nanos| u64::try_from(nanos).ok()),
                 "type" => kind = found.word().map(Kind::parse).transpose()?,
                 "process" => {
                     process = Some(found.integer().map_or(Process::Nemesis, Process::Client));
                 }
                 "f" => f = found.word().map(str::to_owned),
                 "value" => value = found,
-                other => more.push((other.to_owned(), found)),
+                other => extra.push((other.to_owned(), found)),
             }
         }
-        let missing = || format!("something is missing: {line}");
+        let missing = || format!("event lacks a required field: {line}");
         Ok(Self {
             time: time.with_context(missing)?,
             kind: kind.with_context(missing)?,
             process: process.with_context(missing)?,
             f: f.with_context(missing)?,
             value,
-            more,
+            more: extra,
         })
     }
 
-    /// Reads a file, one event a line.
+    /// Parses a history with one event per line.
     ///
     /// # Errors
-    /// A line is not one of a history.
+    /// A line is not a valid event.
     pub fn parse_all(text: &str) -> Result<Vec<Self>> {
         let lines = text.lines().filter(|line| !line.trim().is_empty());
         lines.map(Self::parse).collect()

@@ -1,4 +1,4 @@
-//! A run's folder: one history a workload, what the nemesis did, both together, and the verdicts.
+//! The output directory of a run: histories, faults and verdicts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,27 +7,27 @@ use anyhow::{Context, Result};
 
 use super::{Edn, Event};
 
-/// Where a run is written.
+/// The output directory of a run.
 #[derive(Debug)]
 pub struct Folder(PathBuf);
 
 impl Folder {
-    /// Makes it.
+    /// Creates the directory.
     ///
     /// # Errors
-    /// It cannot be made.
+    /// The directory cannot be created.
     pub fn make(path: &Path) -> Result<Self> {
-        fs::create_dir_all(path).with_context(|| format!("make {}", path.display()))?;
+        fs::create_dir_all(path).with_context(|| format!("could not create directory {}", path.display()))?;
         Ok(Self(path.to_owned()))
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Writes the histories of clients (`history-NAME.edn`, for elle-cli), `nemesis.edn`, and `full.edn` in
-    /// which events have their workload's name and processes of different workloads different numbers.
+    /// Writes `history-NAME.edn` for each workload (for elle-cli), `nemesis.edn` and `full.edn`.
+    /// The last merges all events, tagged with their workload and with unique process numbers.
     ///
     /// # Errors
     /// A file cannot be written.
@@ -57,13 +57,13 @@ impl Folder {
         self.write("full.edn", &lines(&all))
     }
 
-    /// Writes a file.
+    /// Writes a file in the directory.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     pub fn write(&self, name: &str, text: &str) -> Result<()> {
         let path = self.0.join(name);
-        fs::write(&path, text).with_context(|| format!("write {}", path.display()))
+        fs::write(&path, text).with_context(|| format!("could not write {}", path.display()))
     }
 }
 

@@ -1,5 +1,5 @@
-//! What clients did and what they were told, in the form that Elle and Knossos read: one event when an
-//! operation is begun, one when it is over, all on the harness's one clock.
+//! Client histories in the format that Elle and Knossos read. Each operation has an invocation
+//! event and a completion event, timed on the harness clock.
 
 pub mod edn;
 mod event;

@@ -1,43 +1,43 @@
-//! Events in pairs: what was begun, with what became of it.
+//! Pairs invocation and completion events into operations.
 
 use std::collections::HashMap;
 
 use super::{Edn, Event, Kind, Process};
 
-/// An operation from its beginning to what became of it.
+/// An operation and its outcome.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// Which client.
+    /// The client's process number.
     pub process: i64,
-    /// What kind of operation.
+    /// The operation's name (Jepsen's `:f`).
     pub f: String,
-    /// Its arguments; if it is `ok`, with what was read.
+    /// The arguments and, if the operation succeeded, the values read.
     pub value: Edn,
-    /// Never `Invoke`; `Info` also for one without a second event.
+    /// The outcome. Never `Invoke`; an operation without a completion event is `Info`.
     pub kind: Kind,
-    /// Begun, nanoseconds on the harness's clock.
+    /// The invocation time, in nanoseconds on the harness clock.
     pub invoked: u64,
-    /// Over. One that nobody knows the end of has none.
+    /// The completion time, or `None` if the outcome is unknown.
     pub completed: Option<u64>,
-    /// Other facts of its last event.
+    /// The additional fields of the last event.
     pub more: Vec<(String, Edn)>,
 }
 
 impl Operation {
-    /// What it has under a name.
+    /// Looks up an additional field.
     pub fn get(&self, name: &str) -> Option<&Edn> {
         let found = self.more.iter().find(|(key, _)| key == name);
         found.map(|(_, value)| value)
     }
 
-    /// For evidence: who, what, when in seconds.
+    /// Formats the operation as a line of evidence, with times in seconds.
     pub fn told(&self) -> String {
         let seconds =
             |time: u64| format!("{:.6}", std::time::Duration::from_nanos(time).as_secs_f64());
         let end = self.completed.map_or("?".to_owned(), seconds);
         let node = self
             .get("node")
-            .map_or(String::new(), |it| format!(" on {it}"));
+            .map_or(String::new(), |name| format!(" on {name}"));
         format!(
             "process {} :{} :{} {} [{} s, {end} s]{node}",
             self.process,
@@ -49,16 +49,16 @@ impl Operation {
     }
 }
 
-/// All operations of clients, in order of their beginning.
+/// Returns all client operations in invocation order.
 pub fn operations(events: &[Event]) -> Vec<Operation> {
     let mut all: Vec<Operation> = Vec::new();
-    let mut under_way: HashMap<i64, usize> = HashMap::new();
+    let mut pending: HashMap<i64, usize> = HashMap::new();
     for event in events {
         let Process::Client(process) = event.process else {
             continue;
         };
         if event.kind == Kind::Invoke {
-            under_way.insert(process, all.len());
+            pending.insert(process, all.len());
             all.push(Operation {
                 process,
                 f: event.f.clone(),
@@ -68,8 +68,8 @@ pub fn operations(events: &[Event]) -> Vec<Operation> {
                 completed: None,
                 more: event.more.clone(),
             });
-        } else if let Some(place) = under_way.remove(&process) {
-            let operation = &mut all[place];
+        } else if let Some(index) = pending.remove(&process) {
+            let operation = &mut all[index];
             operation.kind = event.kind;
             operation.more.clone_from(&event.more);
             if event.kind == Kind::Ok {

@@ -1,4 +1,4 @@
-//! Records events in the order they happen, and gives out numbers of processes.
+//! Records events in time order and allocates process numbers.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -6,7 +6,7 @@ use cluster_tests::writer::clock;
 
 use super::{Edn, Event, Kind, Process};
 
-/// The history of one workload while it grows.
+/// Records the history of one workload.
 #[derive(Debug, Default)]
 pub struct Recorder(Mutex<Recorded>);
 
@@ -16,7 +16,7 @@ struct Recorded {
     processes: i64,
 }
 
-/// An operation that was begun and has to be ended.
+/// An operation that has been invoked but not completed.
 #[derive(Debug)]
 pub struct Ticket {
     process: i64,
@@ -25,45 +25,46 @@ pub struct Ticket {
 }
 
 impl Recorder {
-    /// The number of a new client. One whose operation ended as `info` needs another number.
+    /// Allocates a process number. A client needs a new one after an `info` outcome.
     pub fn process(&self) -> i64 {
         let mut recorded = self.lock();
         recorded.processes += 1;
         recorded.processes - 1
     }
 
-    /// Before the first byte is sent.
+    /// Records an invocation. Call this before sending the first byte.
     pub fn invoke(&self, process: i64, f: &'static str, value: Edn) -> Ticket {
         self.push(process, Kind::Invoke, f, value.clone(), Vec::new());
         Ticket { process, f, value }
     }
 
-    /// After the last byte is read. `answer` is none where nothing was read.
+    /// Records a completion. Call this after reading the last byte. `result` is `None` if the
+    /// operation read nothing.
     pub fn complete(
         &self,
-        ticket: Ticket,
+        pending: Ticket,
         kind: Kind,
-        answer: Option<Edn>,
-        more: Vec<(String, Edn)>,
+        result: Option<Edn>,
+        extra: Vec<(String, Edn)>,
     ) {
-        let value = answer.unwrap_or(ticket.value);
-        self.push(ticket.process, kind, ticket.f, value, more);
+        let value = result.unwrap_or(pending.value);
+        self.push(pending.process, kind, pending.f, value, extra);
     }
 
-    /// Number of operations that took effect.
+    /// The number of successful operations.
     pub fn count_ok(&self) -> usize {
         let recorded = self.lock();
         let is_ok = |event: &&Event| event.kind == Kind::Ok;
         recorded.events.iter().filter(is_ok).count()
     }
 
-    /// Everything so far.
+    /// Returns the events recorded so far.
     pub fn events(&self) -> Vec<Event> {
         self.lock().events.clone()
     }
 
-    fn push(&self, process: i64, kind: Kind, f: &str, value: Edn, more: Vec<(String, Edn)>) {
-        // The clock is read under the lock: order in the file is order in time.
+    fn push(&self, process: i64, kind: Kind, f: &str, value: Edn, extra: Vec<(String, Edn)>) {
+        // Read the clock under the lock, so that events are stored in time order.
         let mut recorded = self.lock();
         let time = u64::try_from(clock().as_nanos()).unwrap_or(u64::MAX);
         recorded.events.push(Event {
@@ -72,11 +73,11 @@ impl Recorder {
             process: Process::Client(process),
             f: f.to_owned(),
             value,
-            more,
+            more: extra,
         });
     }
 
     fn lock(&self) -> MutexGuard<'_, Recorded> {
-        self.0.lock().expect("nobody panics while it records")
+        self.0.lock().expect("the recorder lock is not poisoned")
     }
 }

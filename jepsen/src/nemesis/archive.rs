@@ -1,5 +1,4 @@
-//! A repository that cannot be written to, or not as it should be: nothing may be lost by it, and nobody may wait for it but the
-//! archiver.
+//! Repository faults. They must lose no data and delay nothing but the archiver.
 
 use anyhow::Result;
 use cluster_tests::Cluster;
@@ -7,10 +6,10 @@ use cluster_tests::store::Line;
 
 use super::Fault;
 
-/// Breaks it, for every member.
+/// Breaks the repository for all members.
 ///
 /// # Errors
-/// There is none.
+/// The cluster has no repository.
 pub fn begin(fault: Fault, cluster: &Cluster) -> Result<()> {
     match fault {
         Fault::CloseArchive => cluster.close_repository(),

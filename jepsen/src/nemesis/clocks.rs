@@ -1,5 +1,5 @@
-//! Wrong clocks of a daemon. What the lease rests on is then not so: two primaries are possible, and what is
-//! acknowledged must be kept all the same, by those who confirm it.
+//! Clock faults in a daemon. They break the lease's assumptions, so two primaries are possible, but
+//! synchronous replication must still preserve every acknowledged write.
 
 use std::time::Duration;
 
@@ -9,48 +9,49 @@ use cluster_tests::clocks::Wrong;
 
 use super::Fault;
 
-/// An hour. Unit: seconds.
+/// Size of a wall clock step, in seconds.
 const STEP: i64 = 3600;
-/// Parts per million; real clocks differ by 100 of them, the lease reckons with 5000.
+/// Drift in parts per million. Real clocks differ by about 100; the lease allows for 5000.
 const RATE: i64 = 50_000;
-/// All of them: the clock stands still.
+/// The drift that stops a clock.
 const HALT: i64 = -1_000_000;
 
-/// Makes it wrong; how far a jump goes is chance.
+/// Skews the daemon's clock. The random `delay` sets the size of a jump and the direction of a
+/// step.
 ///
 /// # Errors
-/// The daemon has the machine's clock.
-pub fn begin(fault: Fault, member: &Member, moment: Duration) -> Result<()> {
-    let right = Wrong::default();
-    let is_ahead = moment.as_millis().is_multiple_of(2);
+/// The daemon was not started with an adjustable clock.
+pub fn begin(fault: Fault, member: &Member, delay: Duration) -> Result<()> {
+    let normal = Wrong::default();
+    let is_ahead = delay.as_millis().is_multiple_of(2);
     member.set_clock(match fault {
         Fault::StepClock => Wrong {
             wall: if is_ahead { STEP } else { -STEP },
-            ..right
+            ..normal
         },
         Fault::JumpClock => Wrong {
-            ahead: moment,
-            ..right
+            ahead: delay,
+            ..normal
         },
         Fault::FastClock => Wrong {
             faster: RATE,
-            ..right
+            ..normal
         },
         Fault::SlowClock => Wrong {
             faster: -RATE,
-            ..right
+            ..normal
         },
         _ => Wrong {
             faster: HALT,
-            ..right
+            ..normal
         },
     })
 }
 
-/// It is right again, and the daemon is started anew: no clock of a running one ever goes back.
+/// Resets the clock. Kills the daemon first, so that a running daemon never sees its clock go back.
 ///
 /// # Errors
-/// It could not be said.
+/// The daemon could not be killed or the clock could not be set.
 pub fn end(member: &mut Member) -> Result<()> {
     if !member.has_wrong_clock() {
         return Ok(());

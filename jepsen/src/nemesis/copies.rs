@@ -1,5 +1,6 @@
-//! Members that have forgotten: an older copy of what they had, as from a snapshot of a virtual machine, or
-//! nothing at all. A member whose part of Raft's log is older must not vote, so an operator replaces it.
+//! Rolls a member's data or Raft log back, as restoring a VM snapshot would, or wipes its disk.
+//!
+//! A member whose Raft log was rolled back must not vote, so an operator replaces it.
 
 use std::fs;
 use std::path::Path;
@@ -12,20 +13,20 @@ use cluster_tests::{Cluster, Member, PATIENCE, wait_until};
 
 use super::Fault;
 
-/// A member that is started again serves by then.
+/// Time allowed for a restarted member to become available.
 const BACK: Duration = Duration::from_secs(40);
-/// Clients write so long before the copy is put back.
+/// How long clients write before the older copy is restored.
 const SINCE: Duration = Duration::from_secs(2);
-/// Beside a member that has to be replaced.
+/// Marker file for a member that must be replaced.
 const LOST: &str = "lost";
 
-/// Puts an older copy back, or empties the disk; the host stays down.
+/// Restores an older copy or wipes the disk, and leaves the host down.
 ///
 /// # Errors
-/// The member did not come back in between: its copy would not be an older one.
+/// The member did not restart after the copy was taken, so the copy would not be stale.
 pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize) -> Result<()> {
     let member = &cluster.members[target];
-    let what = match fault {
+    let directory = match fault {
         Fault::WipeDisk => {
             mark(member)?;
             return cluster.members[target].wipe_disk();
@@ -33,56 +34,56 @@ pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize) -> Result<()> {
         Fault::OldData => member.data_dir(),
         _ => member.state_dir().join("raft"),
     };
-    let older = what.with_extension("older");
+    let older = directory.with_extension("older");
     cluster.members[target].kill_host()?;
-    copy(&what, &older)?;
+    copy(&directory, &older)?;
     cluster.members[target].start()?;
-    let back = wait_until("it serves again", BACK, || {
-        let serves = |path: &str| cluster.get(target, path).is_ok_and(|it| it.status == 200);
+    let restarted = wait_until("the member to become available", BACK, || {
+        let serves = |path: &str| cluster.get(target, path).is_ok_and(|response| response.status == 200);
         match serves("/replica") || serves("/primary") {
             true => Ok(()),
             false => Err(cluster.seen()),
         }
     });
-    if let Err(error) = back {
+    if let Err(error) = restarted {
         return remove(&older).and(Err(error));
     }
     std::thread::sleep(SINCE);
     let member = &mut cluster.members[target];
     member.kill_host()?;
-    remove(&what)?;
-    fs::rename(&older, &what).context("put the older copy back")?;
+    remove(&directory)?;
+    fs::rename(&older, &directory).context("could not restore the older copy")?;
     match fault {
         Fault::OldData => Ok(()),
         _ => mark(member),
     }
 }
 
-/// What an operator does about members that cannot come back by themselves.
+/// Replaces the members that cannot rejoin by themselves, as an operator would.
 ///
 /// # Errors
-/// The cluster refuses the replacement.
+/// The cluster rejects the replacement.
 pub fn replace_lost(cluster: &mut Cluster) -> Result<()> {
-    for place in 0..cluster.members.len() {
-        let member = &mut cluster.members[place];
+    for index in 0..cluster.members.len() {
+        let member = &mut cluster.members[index];
         let (name, mark) = (member.name.clone(), member.folder.join(LOST));
         if !mark.exists() {
             continue;
         }
         member.wipe_disk()?;
         member.start()?;
-        // Refused as long as the others take the lost member for their leader.
-        wait_until("the replacement is recorded", PATIENCE, || {
-            let asked = cluster.ctl(&["members", "replace", &name, "--yes"]);
-            asked.map(drop).map_err(|error| format!("{error:#}"))
+        // The request is rejected while the others still consider the lost member their leader.
+        wait_until("the member replacement to be accepted", PATIENCE, || {
+            let result = cluster.ctl(&["members", "replace", &name, "--yes"]);
+            result.map(drop).map_err(|error| format!("{error:#}"))
         })?;
-        fs::remove_file(mark).context("forget that it was lost")?;
+        fs::remove_file(mark).context("could not remove the replacement marker")?;
     }
     Ok(())
 }
 
 fn mark(member: &Member) -> Result<()> {
-    fs::write(member.folder.join(LOST), "").context("note that it was lost")
+    fs::write(member.folder.join(LOST), "").context("could not write the replacement marker")
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
@@ -92,5 +93,5 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 fn remove(folder: &Path) -> Result<()> {
-    fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))
+    fs::remove_dir_all(folder).with_context(|| format!("could not remove {}", folder.display()))
 }

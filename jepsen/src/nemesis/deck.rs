@@ -1,4 +1,4 @@
-//! Faults in the order in which they are done: mixed, but one of each class comes before the second of any.
+//! Orders faults randomly, such that every class occurs once before any occurs twice.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use rand::seq::SliceRandom as _;
 
 use super::Fault;
 
-/// Faults that are still to be done.
+/// A shuffled queue of faults that refills itself from a menu.
 #[derive(Debug)]
 pub struct Deck {
     menu: Vec<Fault>,
@@ -15,17 +15,17 @@ pub struct Deck {
 }
 
 impl Deck {
-    /// Of these.
+    /// Creates a queue of the faults in `menu`.
     pub fn new(menu: Vec<Fault>) -> Self {
-        let left = Vec::new();
-        Self { menu, left }
+        let remaining = Vec::new();
+        Self { menu, left: remaining }
     }
 
-    /// The next one; all come before any comes again.
-    pub fn deal(&mut self, chance: &mut StdRng) -> Fault {
+    /// Takes the next fault. The whole menu is used before any fault repeats.
+    pub fn deal(&mut self, rng: &mut StdRng) -> Fault {
         if self.left.is_empty() {
             self.left.clone_from(&self.menu);
-            self.left.shuffle(chance);
+            self.left.shuffle(rng);
             let mut seen = BTreeMap::new();
             self.left.sort_by_cached_key(|fault| {
                 let count: &mut i32 = seen.entry(fault.class()).or_default();
@@ -36,10 +36,10 @@ impl Deck {
         self.left.pop().unwrap_or(self.menu[0])
     }
 
-    /// One that is done while another lasts, if the next one can be: whoever fills a disk that stands still waits
-    /// for ever, and one that stands still cannot be stopped.
-    pub fn deal_beside(&mut self, first: Fault, chance: &mut StdRng) -> Option<Fault> {
-        let next = self.deal(chance);
+    /// Takes the next fault if it can overlap with `first`. Two faults of a class that needs
+    /// special hosts cannot: filling a frozen disk blocks forever, and it cannot be frozen twice.
+    pub fn deal_beside(&mut self, first: Fault, rng: &mut StdRng) -> Option<Fault> {
+        let next = self.deal(rng);
         let is_same = first.class() == next.class() && next.class().is_prepared();
         if next.is_alone() || is_same {
             self.left.push(next);
@@ -48,7 +48,7 @@ impl Deck {
         Some(next)
     }
 
-    /// One that did not take place is tried again.
+    /// Requeues a fault that had no effect.
     pub fn put_back(&mut self, fault: Fault) {
         self.left.insert(self.left.len() / 2, fault);
     }
@@ -66,13 +66,13 @@ mod tests {
     #[test]
     fn each_class_comes_before_any_comes_again_and_so_does_each_fault() {
         let menu = Menu::All.faults(5);
-        let classes: BTreeSet<_> = menu.iter().map(|it| it.class()).collect();
-        let mut deck = Deck::new(menu.clone());
-        let mut chance = StdRng::seed_from_u64(7);
-        let dealt: Vec<Fault> = menu.iter().map(|_| deck.deal(&mut chance)).collect();
-        let first: BTreeSet<_> = dealt[..classes.len()].iter().map(|it| it.class()).collect();
-        assert_eq!(first, classes, "{dealt:?}");
-        assert!(menu.iter().all(|fault| dealt.contains(fault)), "{dealt:?}");
-        assert!(deck.left.is_empty());
+        let classes: BTreeSet<_> = menu.iter().map(|item| item.class()).collect();
+        let mut queue = Deck::new(menu.clone());
+        let mut rng = StdRng::seed_from_u64(7);
+        let drawn: Vec<Fault> = menu.iter().map(|_| queue.deal(&mut rng)).collect();
+        let first: BTreeSet<_> = drawn[..classes.len()].iter().map(|item| item.class()).collect();
+        assert_eq!(first, classes, "{drawn:?}");
+        assert!(menu.iter().all(|fault| drawn.contains(fault)), "{drawn:?}");
+        assert!(queue.left.is_empty());
     }
 }

@@ -1,5 +1,5 @@
-//! The primary is lost while its rule goes down to nobody: at any moment of that, before, between and
-//! after its steps. Whatever it acknowledged alone must not be forgotten.
+//! Fails the primary at a random point while its synchronous quorum degrades to zero standbys.
+//! Commits that it acknowledged alone must not be lost.
 
 use std::time::Duration;
 
@@ -8,18 +8,18 @@ use cluster_tests::Cluster;
 
 use super::{Fault, kill, partition, pause};
 
-/// Stops every standby's PostgreSQL, waits for the moment, strikes the primary; then the standbys go
-/// on, so that they could be promoted if anybody thought that they may.
-pub fn begin(fault: Fault, cluster: &mut Cluster, primary: usize, moment: Duration) -> Result<()> {
-    let databases = (0..cluster.members.len()).filter(|place| !cluster.members[*place].is_witness);
-    let standbys: Vec<usize> = databases.filter(|place| *place != primary).collect();
+/// Suspends PostgreSQL on every standby, waits for `delay`, and fails the primary. Then resumes the
+/// standbys, so that an unsafe promotion would be possible.
+pub fn begin(fault: Fault, cluster: &mut Cluster, primary: usize, delay: Duration) -> Result<()> {
+    let databases = (0..cluster.members.len()).filter(|index| !cluster.members[*index].is_witness);
+    let standbys: Vec<usize> = databases.filter(|index| *index != primary).collect();
     for standby in &standbys {
         if let Err(error) = cluster.members[*standby].stop_postgres() {
-            // It may be starting anew, from the round before.
+            // The standby may still be restarting after the previous round.
             eprintln!("           {}: {error:#}", cluster.members[*standby].name);
         }
     }
-    std::thread::sleep(moment);
+    std::thread::sleep(delay);
     match fault {
         Fault::DegradeThenKill => kill::one(Fault::KillHost, &mut cluster.members[primary])?,
         Fault::DegradeThenFreeze => pause::begin(Fault::FreezeHost, &cluster.members[primary])?,

@@ -1,4 +1,4 @@
-//! Disks: full, stuck, slow, broken, and without power.
+//! Disk faults: full, frozen, slow or failing disks, and power loss.
 
 use std::time::Duration;
 
@@ -8,32 +8,32 @@ use cluster_tests::writer::clock;
 
 use super::Fault;
 
-/// A slow disk stands still for so long each time.
+/// How long a slow disk stays frozen in each cycle.
 const STANDS: Duration = Duration::from_millis(150);
-/// And takes writes for so long in between.
+/// How long a slow disk accepts writes in each cycle.
 const TAKES: Duration = Duration::from_millis(50);
 
-/// Breaks a disk.
+/// Injects a disk fault.
 ///
 /// # Errors
-/// The host has none of its own.
+/// The host has no disk of its own.
 pub fn begin(fault: Fault, member: &mut Member) -> Result<()> {
     match fault {
         Fault::FillDisk => member.fill_disk().map(drop),
         Fault::FailDisk => member.fail_disk(),
         Fault::CutPower => member.cut_power(),
-        // A slow one stands still until it is let go the first time.
+        // A slow disk starts out frozen.
         _ => member.freeze_disk(),
     }
 }
 
-/// Lets it write a little and stand still, over and over.
+/// Simulates a slow disk by thawing and freezing it repeatedly.
 ///
 /// # Errors
-/// It did not stand still.
-pub fn slow_down(member: &Member, lasts: Duration) -> Result<()> {
+/// The disk was not frozen.
+pub fn slow_down(member: &Member, duration: Duration) -> Result<()> {
     let began = clock();
-    while clock() - began < lasts {
+    while clock() - began < duration {
         std::thread::sleep(STANDS);
         member.thaw_disk()?;
         std::thread::sleep(TAKES);
@@ -42,12 +42,12 @@ pub fn slow_down(member: &Member, lasts: Duration) -> Result<()> {
     Ok(())
 }
 
-/// It works again.
+/// Heals all disk faults of a member.
 ///
 /// # Errors
-/// It could not be mounted.
+/// The disk could not be mounted.
 pub fn end(member: &mut Member) -> Result<()> {
-    // Most do not stand still.
+    // This fails if the disk is not frozen, which is the usual case.
     let _ = member.thaw_disk();
     if member.has_failed_disk() {
         member.mend_disk()?;

@@ -1,172 +1,172 @@
-//! What can be done to a cluster, in classes, and the menus to choose from.
+//! The faults, their classes, and the menus that group them.
 
 use clap::ValueEnum;
 
 /// Whole-cluster power losses in one pass through a menu; other faults occur once.
 const POWER_LOSSES: usize = 4;
 
-/// What can be done to a member.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Fault {
-    /// Every process of the host.
+    /// Kill every process on the host.
     KillHost,
-    /// SIGKILL to clusterd.
+    /// Send SIGKILL to clusterd.
     KillDaemon,
-    /// SIGKILL to the guard.
+    /// Send SIGKILL to the guard.
     KillGuard,
-    /// SIGKILL to the postmaster.
+    /// Send SIGKILL to the postmaster.
     KillPostgres,
-    /// SIGKILL to the process that replays WAL.
+    /// Send SIGKILL to the startup process.
     KillStartup,
-    /// SIGKILL to the receiver of WAL; on a primary, to one sender.
+    /// Send SIGKILL to the WAL receiver or, on a primary, to one WAL sender.
     KillReplication,
-    /// SIGKILL to the checkpointer.
+    /// Send SIGKILL to the checkpointer.
     KillCheckpointer,
-    /// SIGKILL to the postmaster, and while the primary is being replaced to the daemon that leads Raft; that one
-    /// is started again at once.
+    /// Kill the primary's postmaster, then kill and restart the Raft leader's daemon during the
+    /// failover.
     KillLeaderInFailover,
-    /// SIGSTOP to clusterd, for a while.
+    /// Send SIGSTOP to clusterd.
     PauseDaemon,
-    /// SIGSTOP to the guard.
+    /// Send SIGSTOP to the guard.
     PauseGuard,
-    /// SIGSTOP to every process of PostgreSQL.
+    /// Send SIGSTOP to every PostgreSQL process.
     FreezePostgres,
-    /// SIGSTOP to the postmaster alone: sessions go on, and nobody is let in.
+    /// Send SIGSTOP to the postmaster only: existing sessions continue and new connections hang.
     FreezePostmaster,
-    /// SIGSTOP to the process that replays WAL.
+    /// Send SIGSTOP to the startup process.
     FreezeStartup,
-    /// SIGSTOP to the receiver of WAL; on a primary, to one sender.
+    /// Send SIGSTOP to the WAL receiver or, on a primary, to one WAL sender.
     FreezeReplication,
-    /// SIGSTOP to the checkpointer.
+    /// Send SIGSTOP to the checkpointer.
     FreezeCheckpointer,
-    /// The whole host stands still for a while.
+    /// Freeze the whole host.
     FreezeHost,
-    /// No member hears it and it hears none; clients still reach it.
+    /// Partition the member from all other members, but not from clients.
     Isolate,
-    /// Nobody reaches it, clients neither.
+    /// Partition the member from all other members and from clients.
     CutAll,
-    /// It hears the others, they do not hear it.
+    /// Drop the member's packets to other members.
     Mute,
-    /// They hear it, it does not hear them.
+    /// Drop other members' packets to the member.
     Deafen,
-    /// One other member does not hear it any more; all else goes on.
+    /// Drop the member's packets to one other member.
     DeafenOne,
-    /// It and one other member do not hear each other; the others hear both.
+    /// Partition the member from one other member.
     CutPair,
-    /// Only the members' own port is cut; replication and clients go on.
+    /// Block only the gRPC port; replication and clients continue.
     CutPeerPort,
-    /// Only PostgreSQL's port is cut, between members: a primary loses its standbys and nothing else.
+    /// Block only the PostgreSQL port between members, so that a primary loses just its standbys.
     CutReplication,
-    /// Its open connections to other members hear nothing more, and nobody is told; new ones work.
+    /// Silently drop packets on established connections to other members; new connections work.
     HalfOpen,
-    /// It is isolated and reached again, over and over.
+    /// Isolate and reconnect the member repeatedly.
     Flap,
-    /// Two groups that do not hear each other; it is in the smaller one.
+    /// Split the cluster in two, with the member in the minority.
     SplitMinority,
-    /// The same, and it is in the larger one.
+    /// Split the cluster in two, with the member in the majority.
     SplitMajority,
-    /// Two groups that do not hear each other, and one member that hears both.
+    /// Split the cluster in two, with one member that reaches both sides.
     Bridge,
-    /// Each member hears its two neighbours only. Needs five.
+    /// Let each member reach only its two neighbors. Needs five members.
     Ring,
-    /// Every standby's PostgreSQL stands still, and at some moment of what follows the primary is isolated.
+    /// Suspend PostgreSQL on every standby, then isolate the primary after a random delay.
     DegradeThenIsolate,
-    /// The same, and the primary's host is killed.
+    /// Suspend PostgreSQL on every standby, then kill the primary's host after a random delay.
     DegradeThenKill,
-    /// The same, and the primary's host stands still.
+    /// Suspend PostgreSQL on every standby, then freeze the primary's host after a random delay.
     DegradeThenFreeze,
-    /// The postmaster is killed, and somebody starts the server with `pg_ctl start`.
+    /// Kill the postmaster and start the server with `pg_ctl start`.
     StartByHand,
-    /// Somebody promotes a standby with `pg_ctl promote`.
+    /// Promote a standby with `pg_ctl promote`.
     PromoteByHand,
-    /// Somebody tells a primary with ALTER SYSTEM to wait for nobody.
+    /// Clear `synchronous_standby_names` on the primary with ALTER SYSTEM.
     OverrideRule,
-    /// Somebody tells a standby with ALTER SYSTEM to follow nobody.
+    /// Clear `primary_conninfo` on a standby with ALTER SYSTEM.
     OverrideSource,
-    /// An operator moves the primary.
+    /// Run `clusterctl switchover`.
     Switchover,
-    /// An operator restarts a PostgreSQL.
+    /// Run `clusterctl restart`.
     Restart,
-    /// An operator has a standby cloned anew.
+    /// Run `clusterctl reinit` on a standby.
     Reinit,
-    /// An operator changes settings, one after the other, good ones and bad ones.
+    /// Apply a series of valid and invalid settings changes.
     Settings,
-    /// Its data directory is put back to what it was a moment ago.
+    /// Replace the data directory with an older copy.
     OldData,
-    /// Its part of Raft's log is; an operator replaces the member.
+    /// Replace the Raft log with an older copy, then replace the member.
     OldRaft,
-    /// Its host is replaced by an empty one; an operator replaces the member.
+    /// Wipe the host's disk, then replace the member.
     WipeDisk,
-    /// Its disk is filled to the last byte.
+    /// Fill the disk completely.
     FillDisk,
-    /// Its disk takes no write, and whoever tries waits.
+    /// Freeze the disk, so that writes block.
     StopDisk,
-    /// Its disk takes writes only now and then.
+    /// Let the disk accept writes only intermittently.
     SlowDisk,
-    /// Its disk answers with errors.
+    /// Make the disk return I/O errors.
     FailDisk,
-    /// Its power is cut: whatever was not flushed is gone.
+    /// Cut the host's power, discarding unflushed writes.
     CutPower,
-    /// The power of all hosts is cut at once.
+    /// Cut the power of all hosts at once.
     ClusterPowerLoss,
-    /// The repository refuses every member.
+    /// Deny all members access to the repository.
     CloseArchive,
-    /// The repository takes no write, and whoever tries waits.
+    /// Freeze the repository, so that writes block.
     StopArchive,
-    /// The object store lets nobody in.
+    /// Make the object store refuse connections.
     RefuseStore,
-    /// It answers that it is overloaded.
+    /// Make the object store report that it is overloaded.
     FailStore,
-    /// Connections to it break in the middle of what is sent.
+    /// Break connections to the object store in mid-transfer.
     BreakStore,
-    /// It takes everything and says nothing.
+    /// Make the object store accept requests but never respond.
     SilenceStore,
-    /// It says that it has stored everything, and has nothing.
+    /// Make the object store acknowledge uploads without storing them.
     LyingStore,
-    /// The wall clock of its daemon is an hour off.
+    /// Step the daemon's wall clock by an hour.
     StepClock,
-    /// All clocks of its daemon jump ahead.
+    /// Make all of the daemon's clocks jump ahead.
     JumpClock,
-    /// They run 5 % too fast.
+    /// Make the daemon's clocks run 5% fast.
     FastClock,
-    /// They run 5 % too slow.
+    /// Make the daemon's clocks run 5% slow.
     SlowClock,
-    /// They stand still.
+    /// Stop the daemon's clocks.
     HaltClock,
 }
 
-/// Faults of one kind. Each that is on a menu has to occur.
+/// A class of faults. Every class in the selected menu must occur in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Processes killed.
+    /// Killed processes.
     Kill,
-    /// Processes that stand still.
+    /// Suspended processes.
     Stop,
-    /// One member's network.
+    /// Network faults of one member.
     Cut,
-    /// Groups of members that do not hear each other.
+    /// Partitions between groups of members.
     Split,
-    /// Standbys first, then the primary.
+    /// Loss of all standbys, followed by loss of the primary.
     Degrade,
-    /// What somebody does behind the daemon's back.
+    /// Manual changes that bypass the daemon.
     ByHand,
-    /// What an operator asks for.
+    /// Operations requested with `clusterctl`.
     Operator,
-    /// Members that have forgotten something.
+    /// Rolled-back or wiped member state.
     Copy,
-    /// Disks.
+    /// Disk faults.
     Disk,
     /// Power loss of the whole cluster.
     Power,
-    /// The repository.
+    /// Faults of a filesystem repository.
     Archive,
-    /// The repository in an object store.
+    /// Faults of an object store repository.
     Store,
-    /// Clocks.
+    /// Clock faults.
     Clock,
 }
 
-/// Whom a fault can be done to.
+/// The members that a fault can target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aim {
     /// Any member.
@@ -175,12 +175,12 @@ pub enum Aim {
     Primary,
     /// Only a standby.
     Standby,
-    /// Any member with PostgreSQL.
+    /// Any member that runs PostgreSQL.
     Database,
 }
 
 impl Class {
-    /// Its faults take hosts that are made for them.
+    /// Whether faults of this class need a specially configured cluster.
     pub fn is_prepared(self) -> bool {
         matches!(
             self,
@@ -190,7 +190,7 @@ impl Class {
 }
 
 impl Fault {
-    /// What kind it is of.
+    /// The fault's class.
     pub fn class(self) -> Class {
         match self {
             Fault::KillHost
@@ -251,7 +251,7 @@ impl Fault {
         }
     }
 
-    /// Whom it can be done to.
+    /// The members that the fault can target.
     pub fn aim(self) -> Aim {
         match self {
             Fault::DegradeThenIsolate
@@ -270,52 +270,55 @@ impl Fault {
         }
     }
 
-    /// A single loss: writes must go on without anybody's help while it lasts.
+    /// Whether this is a single failure, during which writes must resume without operator action.
     pub fn is_single_loss(self) -> bool {
         !matches!(self.class(), Class::Split | Class::Degrade | Class::Power) && self != Fault::Flap
     }
 
-    /// Nothing else is broken with it, and the cluster is whole before: a disk that is lost for good while nobody
-    /// else has its rows, or a primary that was told to wait for nobody and is then lost, loses what it must.
+    /// Whether the fault must be injected on its own into a healthy cluster. Destroying a disk or
+    /// disabling synchronous replication inevitably loses data when combined with a second fault.
     pub fn is_alone(self) -> bool {
         self.class() == Class::Copy || self == Fault::OverrideRule
     }
 
-    /// It is a network that is cut, all the time.
+    /// Whether the fault drops network packets.
     pub fn is_cut(self) -> bool {
         matches!(self.class(), Class::Cut | Class::Split)
     }
 }
 
-/// Faults that are chosen from together.
+/// A set of faults to choose from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Menu {
-    /// Kill, freeze and partition of any one member.
+    /// Kill, freeze or partition any one member.
     Members,
-    /// A primary without its standbys, without everybody, and at every moment of a degrade.
+    /// Cut the primary off from its standbys or all hosts, or fail it while its synchronous quorum
+    /// degrades.
     Cuts,
-    /// Groups that do not hear each other, and networks that come and go.
+    /// Partition groups of members, or make the network flap.
     Splits,
-    /// What people do: planned moves, and what they do by hand.
+    /// Run planned operations and make manual changes that bypass the daemon.
     People,
-    /// Members whose data, whose log, or all they had is older than it was, or gone.
+    /// Roll back or wipe a member's data directory or Raft log.
     Copies,
-    /// Disks that are full, slow, stuck or broken, and power cuts. Each host has a disk of its own.
+    /// Fill, slow down, freeze or fail disks, and cut power. Each host gets its own disk.
     Disks,
-    /// A repository that cannot be written to, and lost primaries. What is in it is judged at the end.
+    /// Block repository writes and fail primaries, then verify a restore.
     Archive,
-    /// The same in an object store that is away, overloaded, silent, lies, or is reached over a line that breaks.
+    /// Like `archive`, with an object store that is unreachable, overloaded, unresponsive or loses
+    /// uploads.
     Store,
-    /// Daemons with wrong clocks, and lost primaries.
+    /// Skew daemon clocks and fail primaries.
     Clocks,
-    /// Kills, freezes, partitions, planned operations and power loss: none of them may need an operator.
+    /// Inject kills, freezes, partitions, planned operations and power loss, none of which may need
+    /// an operator.
     Production,
-    /// All that take no preparation: not the last five.
+    /// Combine the menus that need no special setup: members, cuts, splits, people and copies.
     All,
 }
 
 impl Menu {
-    /// Its faults, in a cluster of so many members.
+    /// The menu's faults for a cluster of `members` members.
     pub fn faults(self, members: usize) -> Vec<Fault> {
         let all = Fault::value_variants().iter().copied();
         let is_possible = |fault: &Fault| *fault != Fault::Ring || members >= 5;
@@ -328,7 +331,7 @@ impl Menu {
             ];
             losses.contains(fault)
         };
-        let is_on_it = |fault: &Fault| match self {
+        let is_included = |fault: &Fault| match self {
             Menu::Members => matches!(fault.class(), Class::Kill | Class::Stop | Class::Cut),
             Menu::Cuts => {
                 fault.class() == Class::Degrade
@@ -366,7 +369,7 @@ impl Menu {
             Fault::ClusterPowerLoss => vec![fault; POWER_LOSSES],
             _ => vec![fault],
         };
-        all.filter(|it| is_possible(it) && is_on_it(it))
+        all.filter(|item| is_possible(item) && is_included(item))
             .flat_map(copies)
             .collect()
     }

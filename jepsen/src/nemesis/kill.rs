@@ -1,4 +1,4 @@
-//! Processes killed: one kind of them, or all of a host at once.
+//! Kills one process, or all processes of a host.
 
 use std::time::Duration;
 
@@ -9,36 +9,36 @@ use nix::sys::signal::Signal;
 
 use super::{Fault, round};
 
-/// Kills.
+/// Injects a kill fault.
 ///
 /// # Errors
-/// There was nothing to kill.
-pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize, moment: Duration) -> Result<()> {
+/// The process is not running.
+pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) -> Result<()> {
     match fault {
-        Fault::KillLeaderInFailover => leader_in_failover(cluster, target, moment),
+        Fault::KillLeaderInFailover => leader_in_failover(cluster, target, delay),
         _ => one(fault, &mut cluster.members[target]),
     }
 }
 
-/// At any step of the failover: a fifth of the moment is as long as one takes.
-fn leader_in_failover(cluster: &mut Cluster, primary: usize, moment: Duration) -> Result<()> {
-    let leader = round::leader(cluster).context("nobody leads")?;
+/// Kills the leader at a random step of a failover. A fifth of `delay` spans a typical failover.
+fn leader_in_failover(cluster: &mut Cluster, primary: usize, delay: Duration) -> Result<()> {
+    let leader = round::leader(cluster).context("there is no Raft leader")?;
     cluster.members[primary].kill_postmaster()?;
-    std::thread::sleep(moment / 5);
+    std::thread::sleep(delay / 5);
     let leader = &mut cluster.members[leader];
     leader.kill_daemon()?;
     leader.start()
 }
 
-/// Kills something of one member.
+/// Kills a process of `member`, or its whole host.
 ///
 /// # Errors
-/// There was nothing to kill.
+/// The process is not running.
 pub fn one(fault: Fault, member: &mut Member) -> Result<()> {
-    let one = match fault {
+    let pid = match fault {
         Fault::KillHost => return member.kill_host(),
         Fault::KillDaemon => {
-            ensure!(member.is_running(), "no daemon");
+            ensure!(member.is_running(), "the daemon is not running");
             return member.kill_daemon();
         }
         Fault::KillGuard => return member.kill_guard(),
@@ -47,22 +47,22 @@ pub fn one(fault: Fault, member: &mut Member) -> Result<()> {
         Fault::KillReplication => replication(member)?,
         _ => return member.kill_postmaster(),
     };
-    signal(one, Signal::SIGKILL)
+    signal(pid, Signal::SIGKILL)
 }
 
-/// The process that receives WAL, or one that sends it.
+/// Returns the PID of the WAL receiver or of a WAL sender.
 ///
 /// # Errors
-/// Nobody replicates.
+/// Neither is running.
 pub fn replication(member: &Member) -> Result<i32> {
     let all = member.postgres_processes();
-    let is_it = |title: &str| {
+    let is_replication = |title: &str| {
         title
             .split_whitespace()
             .any(|word| word == "walreceiver" || word == "walsender")
     };
-    match all.iter().find(|(_, title)| is_it(title)) {
+    match all.iter().find(|(_, title)| is_replication(title)) {
         Some((pid, _)) => Ok(*pid),
-        None => anyhow::bail!("nobody replicates"),
+        None => anyhow::bail!("no WAL receiver or sender is running"),
     }
 }

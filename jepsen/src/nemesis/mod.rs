@@ -1,4 +1,4 @@
-//! Faults, each with its repair, one at a time or two together.
+//! Injects and heals faults, one or two at a time.
 
 mod archive;
 mod clocks;
@@ -26,26 +26,26 @@ pub use deck::Deck;
 pub use fault::{Class, Fault, Menu};
 pub use round::{Round, strike};
 
-/// One fault that was done and undone.
+/// The record of one injected and healed fault.
 #[derive(Clone, Debug)]
 pub struct Blow {
-    /// When, on the harness's clock.
+    /// The injection time, on the harness clock.
     pub at: Duration,
-    /// What.
+    /// The fault.
     pub fault: Fault,
-    /// To whom.
+    /// The name of the target member.
     pub member: String,
-    /// Whether it was the primary then.
+    /// Whether the target was the primary.
     pub was_primary: bool,
-    /// Whether it was Raft's leader then.
+    /// Whether the target was the Raft leader.
     pub was_leader: bool,
-    /// The cluster was whole before, and the fault was not undone before rows came in again.
+    /// Whether the cluster was healthy beforehand and the fault was held until writes resumed.
     pub was_held: bool,
-    /// It was done while another was not yet undone.
+    /// Whether another fault was already active.
     pub was_second: bool,
-    /// Why it did not take place after all: then it does not count.
+    /// Why the fault had no effect, in which case it does not count.
     pub missed: Option<String>,
-    /// How long.
+    /// The time until the fault was healed.
     pub lasted: Duration,
 }
 
@@ -65,22 +65,22 @@ impl fmt::Display for Blow {
             self.fault, self.member, self.lasted
         )?;
         match &self.missed {
-            Some(why) => write!(f, ", MISSED: {why}"),
+            Some(reason) => write!(f, ", MISSED: {reason}"),
             None => Ok(()),
         }
     }
 }
 
 impl Blow {
-    /// It took place.
+    /// Whether the fault took effect.
     pub fn has_hit(&self) -> bool {
         self.missed.is_none()
     }
 
-    /// Its beginning and its end, as events of the nemesis.
+    /// The nemesis events for the start and end of the fault.
     pub fn events(&self) -> [Event; 2] {
-        let word = self.fault.to_possible_value();
-        let word = word.map_or_else(String::new, |it| it.get_name().to_owned());
+        let name = self.fault.to_possible_value();
+        let name = name.map_or_else(String::new, |value| value.get_name().to_owned());
         let event = |at: Duration, f: &str| Event {
             time: u64::try_from(at.as_nanos()).unwrap_or(u64::MAX),
             kind: Kind::Info,
@@ -94,13 +94,14 @@ impl Blow {
             ],
         };
         [
-            event(self.at, &word),
-            event(self.at + self.lasted, &format!("undo-{word}")),
+            event(self.at, &name),
+            event(self.at + self.lasted, &format!("undo-{name}")),
         ]
     }
 }
 
-/// Undoes whatever may still be broken. What writes to a disk that stands still cannot be killed: disks come first.
+/// Heals every fault. Disks are healed before processes, because a process blocked on a frozen disk
+/// cannot be killed.
 pub fn heal_all(cluster: &mut Cluster) -> Result<()> {
     cluster.open_repository()?;
     for member in &mut cluster.members {
@@ -113,23 +114,23 @@ pub fn heal_all(cluster: &mut Cluster) -> Result<()> {
     copies::replace_lost(cluster)
 }
 
-fn begin(fault: Fault, cluster: &mut Cluster, target: usize, moment: Duration) -> Result<()> {
+fn begin(fault: Fault, cluster: &mut Cluster, target: usize, delay: Duration) -> Result<()> {
     match fault.class() {
-        Class::Kill => kill::begin(fault, cluster, target, moment),
+        Class::Kill => kill::begin(fault, cluster, target, delay),
         Class::Stop => pause::begin(fault, &cluster.members[target]),
         Class::Cut | Class::Split => partition::begin(fault, cluster, target),
-        Class::Degrade => degrade::begin(fault, cluster, target, moment),
+        Class::Degrade => degrade::begin(fault, cluster, target, delay),
         Class::ByHand => people::by_hand(fault, cluster, target),
-        Class::Operator => people::ask(fault, cluster, target, moment),
+        Class::Operator => people::ask(fault, cluster, target, delay),
         Class::Copy => copies::begin(fault, cluster, target),
         Class::Disk => disks::begin(fault, &mut cluster.members[target]),
         Class::Power => cluster.cut_power(),
         Class::Archive | Class::Store => archive::begin(fault, cluster),
-        Class::Clock => clocks::begin(fault, &cluster.members[target], moment),
+        Class::Clock => clocks::begin(fault, &cluster.members[target], delay),
     }
 }
 
-/// What shows only at the end: a cut that dropped no packet was none.
+/// Checks afterwards that a fault took effect: a partition must have dropped packets.
 fn verify(fault: Fault, cluster: &Cluster, target: usize) -> Result<()> {
     if fault.is_cut() && cluster.members[target].dropped()? == 0 {
         return Err(anyhow::anyhow!("no packet was dropped")).context(format!("{fault:?}"));

@@ -1,4 +1,4 @@
-//! Cuts of the network between members; clients reach everybody, except where all is cut.
+//! Network partitions between members. Only `CutAll` also affects clients.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use cluster_tests::{Cluster, Cut};
 
 use super::Fault;
 
-/// How long a flapping network stays as it is.
+/// How long a flapping network stays in each state.
 const FLAP: Duration = Duration::from_millis(700);
 
-/// Cuts.
+/// Injects a partition.
 ///
 /// # Errors
-/// A rule was refused.
+/// A firewall rule could not be added.
 pub fn begin(fault: Fault, cluster: &Cluster, target: usize) -> Result<()> {
     let peers = cluster.peers_of(target);
     let next = vec![
@@ -41,33 +41,33 @@ pub fn begin(fault: Fault, cluster: &Cluster, target: usize) -> Result<()> {
     cluster.members[target].cut(&cut)
 }
 
-/// Each member loses those it shall not hear; said on both sides.
+/// Partitions groups of members, with firewall rules on both sides.
 fn split(fault: Fault, cluster: &Cluster, target: usize) -> Result<()> {
     let count = cluster.members.len();
     for member in 0..count {
-        let is_lost =
+        let is_blocked =
             |other: &usize| *other != member && !hears(fault, count, target, member, *other);
-        let lost: Vec<String> = (0..count)
-            .filter(is_lost)
+        let blocked: Vec<String> = (0..count)
+            .filter(is_blocked)
             .map(|other| cluster.members[other].host.address.clone())
             .collect();
-        if !lost.is_empty() {
-            cluster.members[member].cut(&Cut::Peers(lost))?;
+        if !blocked.is_empty() {
+            cluster.members[member].cut(&Cut::Peers(blocked))?;
         }
     }
     Ok(())
 }
 
-/// Whether two members hear each other. Places are counted from the target on.
+/// Whether two members can reach each other. Positions are counted from the target.
 fn hears(fault: Fault, count: usize, target: usize, one: usize, other: usize) -> bool {
-    let from_target = |place: usize| (place + count - target) % count;
+    let from_target = |index: usize| (index + count - target) % count;
     let (one, other) = (from_target(one), from_target(other));
     let (small, large) = ((count - 1) / 2, count / 2 + 1);
     match fault {
         Fault::SplitMinority => (one < small) == (other < small),
         Fault::SplitMajority => (one < large) == (other < large),
         Fault::Bridge => {
-            // The last one hears both halves.
+            // The last member reaches both halves.
             let bridge = count - 1;
             one == bridge
                 || other == bridge
@@ -77,13 +77,13 @@ fn hears(fault: Fault, count: usize, target: usize, one: usize, other: usize) ->
     }
 }
 
-/// Isolates it and takes that back, over and over.
+/// Reconnects and isolates the target repeatedly.
 ///
 /// # Errors
-/// A rule was refused.
-pub fn flap(cluster: &Cluster, target: usize, lasts: Duration) -> Result<()> {
+/// A firewall rule could not be changed.
+pub fn flap(cluster: &Cluster, target: usize, duration: Duration) -> Result<()> {
     let began = clock();
-    while clock() - began < lasts {
+    while clock() - began < duration {
         std::thread::sleep(FLAP);
         cluster.members[target].heal()?;
         std::thread::sleep(FLAP);
@@ -96,7 +96,7 @@ pub fn flap(cluster: &Cluster, target: usize, lasts: Duration) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// Who hears whom, of five members, seen from the target at place 2.
+    /// The members that `member` can reach in a cluster of five with target 2.
     fn heard_by(fault: Fault, member: usize) -> Vec<usize> {
         let others = (0..5).filter(|other| *other != member);
         others
@@ -112,7 +112,8 @@ mod tests {
         assert_eq!(heard_by(Fault::SplitMajority, 0), [1]);
         assert_eq!(heard_by(Fault::Ring, 2), [1, 3]);
         assert_eq!(heard_by(Fault::Ring, 0), [1, 4]);
-        // The one before the target hears all; the others their own half and that one.
+        // The member before the target is the bridge. The others reach their own half and the
+        // bridge.
         assert_eq!(heard_by(Fault::Bridge, 1), [0, 2, 3, 4]);
         assert_eq!(heard_by(Fault::Bridge, 2), [1, 3]);
         assert_eq!(heard_by(Fault::Bridge, 0), [1, 4]);

@@ -1,4 +1,4 @@
-//! Processes that stand still and come back, believing no time has passed.
+//! Suspends and resumes processes.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use nix::sys::signal::Signal;
 
 use super::{Fault, kill};
 
-/// Stops, and sees that it stands still.
+/// Suspends the target and waits until it has stopped.
 ///
 /// # Errors
-/// A process that is not there cannot be stopped.
+/// The process is not running.
 pub fn begin(fault: Fault, member: &Member) -> Result<()> {
-    let one = match fault {
+    let pid = match fault {
         Fault::FreezeHost => return member.host.freeze(),
         Fault::FreezePostgres => return member.stop_postgres(),
         Fault::FreezeReplication => kill::replication(member)?,
@@ -24,18 +24,18 @@ pub fn begin(fault: Fault, member: &Member) -> Result<()> {
         Fault::PauseGuard => member.guard_pid()?,
         _ => member.daemon_pid()?,
     };
-    signal(one, Signal::SIGSTOP)?;
-    let what = format!("{fault:?} of {}", member.name);
-    wait_until(&what, Duration::from_secs(2), || match is_stopped(one) {
+    signal(pid, Signal::SIGSTOP)?;
+    let description = format!("{fault:?} of {}", member.name);
+    wait_until(&description, Duration::from_secs(2), || match is_stopped(pid) {
         true => Ok(()),
-        false => Err("it goes on".to_owned()),
+        false => Err("the process is still running".to_owned()),
     })
 }
 
-/// Lets everything of a member go on.
+/// Resumes all processes of a member.
 ///
 /// # Errors
-/// Its control group is gone.
+/// The member's cgroup no longer exists.
 pub fn end(member: &Member) -> Result<()> {
     member.host.thaw()?;
     member.continue_postgres();
@@ -43,7 +43,7 @@ pub fn end(member: &Member) -> Result<()> {
         .into_iter()
         .flatten()
     {
-        // It may have ended by itself this moment.
+        // The process may have just exited.
         let _ = signal(pid, Signal::SIGCONT);
     }
     Ok(())

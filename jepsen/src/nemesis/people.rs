@@ -1,5 +1,5 @@
-//! What people do: an operator with `clusterctl`, and somebody with PostgreSQL's own tools who does not
-//! know that there is a daemon.
+//! Operator actions, either through `clusterctl` or with PostgreSQL's own tools, bypassing the
+//! daemon.
 
 use std::time::Duration;
 
@@ -12,34 +12,35 @@ use rand::rngs::StdRng;
 
 use super::Fault;
 
-/// An operator gives up after this; what was asked for may still be done.
+/// How long to wait for `clusterctl`. The operation may still complete afterwards.
 const ASK_LIMIT: Duration = Duration::from_secs(25);
 
-/// Changes of settings at once.
+/// Number of settings changes per fault.
 const CHANGES: usize = 8;
-/// Not changed: by these the run is judged, or a slot without a consumer would keep all WAL.
+/// Settings that are never changed: the checks depend on `k`, and a slot without a consumer would
+/// retain all WAL.
 const LEFT_ALONE: [&str; 2] = ["k=", "slots."];
 
-/// Asks the cluster; the moment chooses which settings.
+/// Runs an operation with `clusterctl`. The random `delay` seeds the choice of settings.
 ///
 /// # Errors
-/// It was refused, or did not end.
-pub fn ask(fault: Fault, cluster: &Cluster, target: usize, moment: Duration) -> Result<()> {
+/// The operation was rejected or timed out.
+pub fn ask(fault: Fault, cluster: &Cluster, target: usize, delay: Duration) -> Result<()> {
     if fault == Fault::Settings {
-        return change_settings(cluster, moment);
+        return change_settings(cluster, delay);
     }
     let name = cluster.members[target].name.as_str();
-    let words = match fault {
+    let arguments = match fault {
         Fault::Switchover => vec!["switchover", "--yes"],
         Fault::Restart => vec!["restart", name, "--yes"],
         _ => vec!["reinit", name, "--yes"],
     };
-    let mut command = cluster.ctl_command(&words)?;
+    let mut command = cluster.ctl_command(&arguments)?;
     let log = cluster.folder.join("operator.log");
     let output = cluster_tests::host::log_file(&log)?;
     command.stdout(output.try_clone()?).stderr(output);
-    let mut child = orphans::spawn(&mut command).context("start clusterctl")?;
-    let ended = wait_until("clusterctl ends", ASK_LIMIT, || match child.try_wait() {
+    let mut child = orphans::spawn(&mut command).context("could not start clusterctl")?;
+    let ended = wait_until("clusterctl to exit", ASK_LIMIT, || match child.try_wait() {
         Ok(Some(status)) => Ok(status),
         other => Err(format!("{other:?}")),
     });
@@ -47,36 +48,36 @@ pub fn ask(fault: Fault, cluster: &Cluster, target: usize, moment: Duration) -> 
         Ok(status) if status.success() => Ok(()),
         Ok(status) => bail!("{status}: {}", cluster_tests::logs::tail(&log, 3)),
         Err(error) => {
-            child.kill().context("end clusterctl")?;
-            child.wait().context("wait for clusterctl")?;
+            child.kill().context("could not kill clusterctl")?;
+            child.wait().context("could not wait for clusterctl")?;
             Err(error)
         }
     }
 }
 
-/// Good changes and bad ones, and back to what was.
+/// Applies valid and invalid settings changes, and resets the valid ones.
 ///
 /// # Errors
-/// A good one was refused, or a bad one taken.
-fn change_settings(cluster: &Cluster, moment: Duration) -> Result<()> {
-    let members: Vec<String> = cluster.members.iter().map(|it| it.name.clone()).collect();
-    let mut dice = StdRng::seed_from_u64(moment.as_nanos().try_into().unwrap_or_default());
+/// A valid change was rejected, or an invalid one accepted.
+fn change_settings(cluster: &Cluster, delay: Duration) -> Result<()> {
+    let members: Vec<String> = cluster.members.iter().map(|member| member.name.clone()).collect();
+    let mut rng = StdRng::seed_from_u64(delay.as_nanos().try_into().unwrap_or_default());
     let is_wanted = |change: &storm::Change| {
-        let is_left = |it: &String| LEFT_ALONE.iter().any(|key| it.starts_with(key));
-        change.fate != Fate::TooMuch && !change.assignments.iter().any(is_left)
+        let is_excluded = |setting: &String| LEFT_ALONE.iter().any(|key| setting.starts_with(key));
+        change.fate != Fate::TooMuch && !change.assignments.iter().any(is_excluded)
     };
-    let drawn = std::iter::from_fn(|| Some(storm::draw(&mut dice, &members)));
+    let drawn = std::iter::from_fn(|| Some(storm::draw(&mut rng, &members)));
     for change in drawn.filter(is_wanted).take(CHANGES) {
-        let (code, said) = storm::ask(cluster, &change)?;
-        let is_right = match change.fate {
+        let (code, output) = storm::ask(cluster, &change)?;
+        let is_expected = match change.fate {
             Fate::Bad => code == storm::REFUSED,
             _ => code == 0,
         };
-        if !is_right {
-            bail!("{change:?} ended with {code}: {said}");
+        if !is_expected {
+            bail!("{change:?} exited with code {code}: {output}");
         }
         if change.fate == Fate::Good {
-            let key = |it: &String| format!("{}=", it.split('=').next().unwrap_or_default());
+            let key = |setting: &String| format!("{}=", setting.split('=').next().unwrap_or_default());
             let assignments = change.assignments.iter().map(key).collect();
             storm::ask(
                 cluster,
@@ -90,10 +91,10 @@ fn change_settings(cluster: &Cluster, moment: Duration) -> Result<()> {
     Ok(())
 }
 
-/// What somebody does to a member's PostgreSQL with its own means.
+/// Changes a member's PostgreSQL directly, bypassing the daemon.
 ///
 /// # Errors
-/// There was no server to do it to.
+/// PostgreSQL is not running on the member.
 pub fn by_hand(fault: Fault, cluster: &Cluster, target: usize) -> Result<()> {
     let setting = match fault {
         Fault::OverrideRule => "synchronous_standby_names",
@@ -118,12 +119,12 @@ fn with_pg_ctl(fault: Fault, member: &Member) -> Result<()> {
         }
     };
     let mut tool = member.host.command_as_postgres(std::path::Path::new("sh"));
-    // A server that it starts keeps its output open.
+    // Redirect the output, which a started server would otherwise keep open.
     tool.args(["-c", "exec \"$0\" \"$@\" >/dev/null 2>&1"]);
     tool.arg(member.bin.join("pg_ctl"));
     tool.args([verb, "-w", "-t", "5", "-D"])
         .arg(member.data_dir());
-    // It may be killed before pg_ctl has seen that it worked, or the guard may have been first.
+    // pg_ctl may fail: the guard can kill the server before or after the command takes effect.
     let _ = Host::run(tool);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! One round: a fault is chosen with everything about it, done, undone, and the cluster breathes.
+//! One round: chooses a fault, injects it, heals it and waits for writes to resume.
 
 use std::time::Duration;
 
@@ -14,27 +14,27 @@ use super::{Blow, Deck, Fault, begin, disks, heal_all, partition, verify};
 use crate::checker::Mode;
 use crate::workload::Workloads;
 
-/// A single loss must be over by then, without anybody's help.
+/// Writes must resume within this time during a single failure, without operator action.
 const HELD: Duration = Duration::from_secs(40);
-/// A repaired cluster takes writes again by then.
+/// Writes must resume within this time after all faults are healed.
 const REPAIRED: Duration = Duration::from_secs(60);
 
-/// What a round has to know.
+/// The parameters shared by all rounds.
 pub struct Round<'a> {
-    /// Who has to confirm.
+    /// The cluster's durability mode.
     pub mode: Mode,
-    /// Confirmations.
+    /// The number of standbys that must acknowledge a commit.
     pub k: u32,
-    /// Those who write meanwhile.
+    /// The running workloads.
     pub workload: &'a Workloads,
-    /// What is tried instead of us.
+    /// The control system that replaces Matriarch, if any.
     pub control: Option<Control>,
 }
 
-/// Everything about a round that chance decides.
+/// The random choices of one round.
 struct Draw {
     fault: Fault,
-    /// A second one, while the first lasts.
+    /// A fault that overlaps with the first.
     second: Option<Fault>,
     role: Role,
     other: usize,
@@ -44,45 +44,45 @@ struct Draw {
     breath: Duration,
 }
 
-/// Who is to be hit, if the fault can be done to it.
+/// The role to target, if the fault applies to it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Primary,
-    /// Of Raft, whoever that is.
+    /// The Raft leader.
     Leader,
     Anybody,
 }
 
-/// Who was what when the round began.
+/// The members' roles at the start of the round.
 struct Roles {
     primary: Option<usize>,
     leader: Option<usize>,
 }
 
 impl Draw {
-    /// Drawn in this order whatever happens, so that a seed means the same run each time.
-    fn new(deck: &mut Deck, members: usize, chance: &mut StdRng) -> Self {
-        let fault = deck.deal(chance);
-        let role = match pick(chance, 10) {
+    /// Always draws the values in the same order, so that a seed reproduces the run.
+    fn new(queue: &mut Deck, members: usize, rng: &mut StdRng) -> Self {
+        let fault = queue.deal(rng);
+        let role = match pick(rng, 10) {
             0..5 => Role::Primary,
             5..7 => Role::Leader,
             _ => Role::Anybody,
         };
-        let other = pick(chance, members);
-        let is_held = chance.random_bool(0.5);
-        let is_double = chance.random_bool(0.4);
+        let other = pick(rng, members);
+        let is_held = rng.random_bool(0.5);
+        let is_double = rng.random_bool(0.4);
         let is_single = is_held || !is_double || !fault.is_single_loss() || fault.is_alone();
         Self {
             fault,
             role,
             other,
             is_held: is_held && fault.is_single_loss(),
-            moment: Duration::from_millis(chance.random_range(0..3000)),
-            lasts: Duration::from_millis(chance.random_range(200..9000)),
-            breath: Duration::from_millis(chance.random_range(500..4000)),
+            moment: Duration::from_millis(rng.random_range(0..3000)),
+            lasts: Duration::from_millis(rng.random_range(200..9000)),
+            breath: Duration::from_millis(rng.random_range(500..4000)),
             second: match is_single {
                 true => None,
-                false => deck.deal_beside(fault, chance),
+                false => queue.deal_beside(fault, rng),
             },
         }
     }
@@ -99,119 +99,119 @@ impl Roles {
         }
     }
 
-    /// The member of that role; another if the fault cannot be done to it.
+    /// Returns the member with `role`, or the next member that the fault applies to.
     fn target(&self, cluster: &Cluster, fault: Fault, role: Role, other: usize) -> usize {
         let count = cluster.members.len();
-        let wanted = match role {
+        let preferred = match role {
             Role::Primary => self.primary,
             Role::Leader => self.leader,
             Role::Anybody => None,
         };
-        let is_possible = |place: &usize| match fault.aim() {
+        let is_possible = |index: &usize| match fault.aim() {
             Aim::Anybody => true,
-            Aim::Database => !cluster.members[*place].is_witness,
-            Aim::Primary => Some(*place) == self.primary,
-            Aim::Standby => Some(*place) != self.primary && !cluster.members[*place].is_witness,
+            Aim::Database => !cluster.members[*index].is_witness,
+            Aim::Primary => Some(*index) == self.primary,
+            Aim::Standby => Some(*index) != self.primary && !cluster.members[*index].is_witness,
         };
-        let first = wanted.unwrap_or(other);
+        let first = preferred.unwrap_or(other);
         let mut all = (0..count).map(|step| (first + step) % count);
         all.find(is_possible).unwrap_or(first)
     }
 }
 
-/// Who leads Raft, as anybody knows.
+/// Returns the Raft leader according to `clusterctl status`.
 pub fn leader(cluster: &Cluster) -> Option<usize> {
     let status = cluster.ctl(&["status", "-o", "json"]).unwrap_or_default();
     let status: Value = serde_json::from_str(&status).unwrap_or_default();
     let name = status["raft_leader"].as_str();
-    let is_it = |member: &cluster_tests::Member| Some(member.name.as_str()) == name;
-    cluster.members.iter().position(is_it)
+    let is_leader = |member: &cluster_tests::Member| Some(member.name.as_str()) == name;
+    cluster.members.iter().position(is_leader)
 }
 
-/// Does one round; what was done, and what must not have been seen meanwhile.
+/// Runs one round. Returns the injected faults and any violations observed.
 pub fn strike(
     cluster: &mut Cluster,
     round: &Round,
-    deck: &mut Deck,
-    chance: &mut StdRng,
+    queue: &mut Deck,
+    rng: &mut StdRng,
 ) -> Result<(Vec<Blow>, Vec<String>)> {
-    let draw = Draw::new(deck, cluster.members.len(), chance);
-    let mut seen = Vec::new();
-    // A daemon whose guard is gone ends by itself: a service manager would start it again.
+    let plan = Draw::new(queue, cluster.members.len(), rng);
+    let mut violations = Vec::new();
+    // A daemon exits when its guard dies. Restart it, as a service manager would.
     cluster.start_all()?;
-    // Others promise nothing about a single loss.
-    let is_held = draw.is_held && round.control.is_none();
-    let must_be_whole = is_held || draw.fault.is_alone() && round.control.is_none();
-    if must_be_whole && let Err(error) = wait_whole(cluster, round) {
-        seen.push(format!("not whole again: {error:#}"));
+    // Control systems do not guarantee availability during a single failure.
+    let is_held = plan.is_held && round.control.is_none();
+    let must_be_stable = is_held || plan.fault.is_alone() && round.control.is_none();
+    if must_be_stable && let Err(error) = wait_whole(cluster, round) {
+        violations.push(format!("the cluster did not become healthy before the fault: {error:#}"));
     }
     let roles = Roles::of(cluster, round.control);
-    // What others are known for is seen at their primary.
+    // The known weaknesses of the control systems involve their primary.
     let role = match round.control {
         Some(_) => Role::Primary,
-        None => draw.role,
+        None => plan.role,
     };
-    let mut blows = Vec::new();
-    for (fault, role) in [(Some(draw.fault), role), (draw.second, Role::Anybody)] {
+    let mut injections = Vec::new();
+    for (fault, role) in [(Some(plan.fault), role), (plan.second, Role::Anybody)] {
         let Some(fault) = fault else { continue };
-        let target = roles.target(cluster, fault, role, draw.other);
+        let target = roles.target(cluster, fault, role, plan.other);
         let at = clock();
-        let begun = begin(fault, cluster, target, draw.moment);
-        let blow = Blow {
+        let begun = begin(fault, cluster, target, plan.moment);
+        let injection = Blow {
             at,
             fault,
             member: cluster.members[target].name.clone(),
             was_primary: roles.primary == Some(target),
             was_leader: roles.leader == Some(target),
             was_held: is_held,
-            was_second: !blows.is_empty(),
+            was_second: !injections.is_empty(),
             missed: begun.err().map(|error| format!("{error:#}")),
             lasted: Duration::ZERO,
         };
-        blows.push((target, blow));
+        injections.push((target, injection));
     }
-    let lasts = draw.lasts + round.control.map_or(Duration::ZERO, Control::lease);
-    match blows.first() {
-        Some((target, blow)) if blow.fault == Fault::Flap => {
-            partition::flap(cluster, *target, lasts)?;
+    let duration = plan.lasts + round.control.map_or(Duration::ZERO, Control::lease);
+    match injections.first() {
+        Some((target, injection)) if injection.fault == Fault::Flap => {
+            partition::flap(cluster, *target, duration)?;
         }
-        Some((target, blow)) if blow.fault == Fault::SlowDisk && blow.has_hit() => {
-            disks::slow_down(&cluster.members[*target], lasts)?;
+        Some((target, injection)) if injection.fault == Fault::SlowDisk && injection.has_hit() => {
+            disks::slow_down(&cluster.members[*target], duration)?;
         }
-        _ => std::thread::sleep(lasts),
+        _ => std::thread::sleep(duration),
     }
     if is_held && let Err(error) = wait_rows(round.workload, clock(), HELD) {
-        seen.push(format!("a single loss ends writing: {error:#}"));
-        seen.push(cluster.status().unwrap_or_default());
+        violations.push(format!("writes did not resume during a single failure: {error:#}"));
+        violations.push(cluster.status().unwrap_or_default());
     }
-    for (target, blow) in &mut blows {
-        if blow.has_hit()
-            && let Err(error) = verify(blow.fault, cluster, *target)
+    for (target, injection) in &mut injections {
+        if injection.has_hit()
+            && let Err(error) = verify(injection.fault, cluster, *target)
         {
-            blow.missed = Some(format!("{error:#}"));
+            injection.missed = Some(format!("{error:#}"));
         }
     }
     heal_all(cluster)?;
     let healed = clock();
-    let mut blows: Vec<Blow> = blows.into_iter().map(|(_, blow)| blow).collect();
-    for blow in &mut blows {
-        blow.lasted = healed - blow.at;
-        if !blow.has_hit() {
-            deck.put_back(blow.fault);
+    let mut injections: Vec<Blow> = injections.into_iter().map(|(_, injection)| injection).collect();
+    for injection in &mut injections {
+        injection.lasted = healed - injection.at;
+        if !injection.has_hit() {
+            queue.put_back(injection.fault);
         }
     }
-    std::thread::sleep(draw.breath);
+    std::thread::sleep(plan.breath);
     if let Err(error) = wait_repaired(cluster, round.workload, healed) {
-        let told: Vec<String> = blows.iter().map(Blow::to_string).collect();
-        seen.push(format!("{}: {error:#}", told.join(", ")));
-        seen.push(cluster.status().unwrap_or_default());
+        let faults: Vec<String> = injections.iter().map(Blow::to_string).collect();
+        violations.push(format!("{}: {error:#}", faults.join(", ")));
+        violations.push(cluster.status().unwrap_or_default());
     }
-    Ok((blows, seen))
+    Ok((injections, violations))
 }
 
 fn wait_repaired(cluster: &mut Cluster, workload: &Workloads, healed: Duration) -> Result<()> {
-    // A daemon may have ended since, of a guard that was killed.
-    wait_until("rows after the repair", REPAIRED, || {
+    // A daemon whose guard was killed may have exited since the faults were healed.
+    wait_until("writes to resume after healing", REPAIRED, || {
         cluster.start_all().map_err(|error| format!("{error:#}"))?;
         match workload.newest_after(healed) {
             Some(_) => Ok(()),
@@ -220,8 +220,8 @@ fn wait_repaired(cluster: &mut Cluster, workload: &Workloads, healed: Duration) 
     })
 }
 
-/// All members stream, and outside `async` a rule that has been the same for a while is satisfied: no
-/// change is under way.
+/// Waits until all members are streaming and, unless the mode is `async`, the synchronous quorum is
+/// stable and satisfied.
 fn wait_whole(cluster: &Cluster, round: &Round) -> Result<()> {
     if round.mode == Mode::Async {
         return cluster.wait_healthy(REPAIRED).map(drop);
@@ -230,14 +230,14 @@ fn wait_whole(cluster: &Cluster, round: &Round) -> Result<()> {
 }
 
 fn wait_rows(workload: &Workloads, since: Duration, limit: Duration) -> Result<()> {
-    wait_until("rows without a repair", limit, || {
+    wait_until("writes to resume during the fault", limit, || {
         match workload.newest_after(since) {
             Some(_) => Ok(()),
-            None => Err(format!("{} rows, none of them since", workload.count())),
+            None => Err(format!("{} rows, none of them new", workload.count())),
         }
     })
 }
 
-fn pick(chance: &mut impl Rng, of: usize) -> usize {
-    chance.random_range(0..of)
+fn pick(rng: &mut impl Rng, count: usize) -> usize {
+    rng.random_range(0..count)
 }

@@ -1,5 +1,4 @@
-//! A run on one page: what held and what did not, what was done to the cluster and what it did
-//! meanwhile. One file that needs nothing else to be opened.
+//! Renders the report of a run as a self-contained HTML page.
 
 mod timeline;
 
@@ -16,22 +15,22 @@ use crate::report::Report;
 
 const STYLE: &str = include_str!("page.css");
 
-/// What the page is made from.
+/// The data shown on the page.
 pub struct Page<'a> {
-    /// Verdicts, faults and how to repeat it.
+    /// The verdicts, faults and command line.
     pub report: &'a Report,
-    /// Acknowledged rows: when, and by whom.
+    /// The history of the `set` writers.
     pub set: &'a History,
-    /// Names and addresses of members with PostgreSQL.
+    /// The names and addresses of the members that run PostgreSQL.
     pub members: Vec<(String, String)>,
-    /// Of what was tested.
+    /// The versions of the tested software.
     pub versions: &'a Value,
     /// The run's seed.
     pub seed: u64,
 }
 
 impl<'a> Page<'a> {
-    /// Of a run on this cluster.
+    /// Collects the data for a run on `cluster`.
     pub fn new(
         cluster: &Cluster,
         report: &'a Report,
@@ -40,7 +39,7 @@ impl<'a> Page<'a> {
         seed: u64,
     ) -> Self {
         let databases = cluster.members.iter().filter(|member| !member.is_witness);
-        let members = databases.map(|it| (it.name.clone(), it.host.address.clone()));
+        let members = databases.map(|database| (database.name.clone(), database.host.address.clone()));
         Self {
             report,
             set,
@@ -50,21 +49,21 @@ impl<'a> Page<'a> {
         }
     }
 
-    /// The whole page.
+    /// Renders the page.
     pub fn html(&self) -> String {
-        let (word, class) = match (self.report.is_good(), self.report.must_fail) {
-            (true, false) => ("Every property held", "good"),
-            (true, true) => ("Known losses were found", "good"),
-            (false, _) => ("This run is not good", "bad"),
+        let (label, class) = match (self.report.is_good(), self.report.must_fail) {
+            (true, false) => ("All properties held", "good"),
+            (true, true) => ("The expected data loss was detected", "good"),
+            (false, _) => ("This run failed", "bad"),
         };
         let facts = self.report.facts();
         format!(
             "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n\
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-             <title>Chaos, seed {seed}: {word}</title>\n<style>\n{STYLE}</style></head><body>\n\
-             <h1 class=\"{class}\">{word}</h1>\n<p>{facts}</p>\n\
-             <h2>Properties</h2>\n{verdicts}\n<h2>What happened when</h2>\n{timeline}\n\
-             <h2>Faults, and how long nothing could be written</h2>\n{faults}\n\
+             <title>Chaos, seed {seed}: {label}</title>\n<style>\n{STYLE}</style></head><body>\n\
+             <h1 class=\"{class}\">{label}</h1>\n<p>{facts}</p>\n\
+             <h2>Properties</h2>\n{verdicts}\n<h2>Timeline</h2>\n{timeline}\n\
+             <h2>Faults and write outages</h2>\n{faults}\n\
              <h2>This run</h2>\n{run}\n</body></html>\n",
             seed = self.seed,
             facts = escaped(&facts.join(" · ")),
@@ -78,14 +77,14 @@ impl<'a> Page<'a> {
     fn verdicts(&self) -> String {
         let mut rows = String::new();
         for verdict in self.report.verdicts() {
-            let (word, class) = match (verdict.violations.is_empty(), verdict.is_good()) {
+            let (label, class) = match (verdict.violations.is_empty(), verdict.is_good()) {
                 (true, true) => ("holds", "good"),
-                (true, false) => ("not proven", "bad"),
+                (true, false) => ("inconclusive", "bad"),
                 (false, _) => ("violated", "bad"),
             };
             let _ = writeln!(
                 rows,
-                "<tr><th>{}</th><td class=\"{class}\">{word}</td><td>{}{}</td></tr>",
+                "<tr><th>{}</th><td class=\"{class}\">{label}</td><td>{}{}</td></tr>",
                 escaped(&verdict.property),
                 escaped(&verdict.looked_at),
                 evidence(verdict)
@@ -102,16 +101,16 @@ impl<'a> Page<'a> {
         format!("<table>{rows}</table>")
     }
 
-    /// By kind of fault: how often, to whom, and the longest outage of each time, shortest first.
+    /// A table with the count, targets and sorted outage durations of each kind of fault.
     fn faults(&self) -> String {
         let mut kinds: BTreeMap<String, Vec<(&Blow, Duration)>> = BTreeMap::new();
-        for (blow, outage) in self.report.outages() {
-            let kind = kinds.entry(format!("{:?}", blow.fault)).or_default();
-            kind.push((blow, outage));
+        for (injection, outage) in self.report.outages() {
+            let kind = kinds.entry(format!("{:?}", injection.fault)).or_default();
+            kind.push((injection, outage));
         }
-        let mut rows = "<tr><th>fault</th><th>times</th><th>missed</th><th>on a primary</th>\
-                        <th>on the leader</th><th>held</th><th>with another</th>\
-                        <th>longest time without a write, each time (s)</th></tr>\n"
+        let mut rows = "<tr><th>fault</th><th>times</th><th>missed</th><th>on a primary</th><th>on the \
+         leader</th><th>held</th><th>overlapping</th><th>longest write outage per fault \
+         (s)</th></tr>\n"
             .to_owned();
         for fault in self.report.never_done() {
             let _ = writeln!(
@@ -119,22 +118,22 @@ impl<'a> Page<'a> {
                 "<tr><th>{fault}</th><td class=\"bad\">never</td><td colspan=\"6\"></td></tr>"
             );
         }
-        for (kind, mut blows) in kinds {
-            blows.sort_by_key(|(_, outage)| *outage);
-            let count = |is_it: fn(&Blow) -> bool| blows.iter().filter(|it| is_it(it.0)).count();
-            let outages = blows
+        for (kind, mut injections) in kinds {
+            injections.sort_by_key(|(_, outage)| *outage);
+            let count = |predicate: fn(&Blow) -> bool| injections.iter().filter(|entry| predicate(entry.0)).count();
+            let outages = injections
                 .iter()
-                .map(|(_, it)| format!("{:.2}", it.as_secs_f64()));
+                .map(|(_, entry)| format!("{:.2}", entry.as_secs_f64()));
             let _ = writeln!(
                 rows,
                 "<tr><th>{kind}</th><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td>\
                  <td>{}</td></tr>",
                 count(Blow::has_hit),
-                count(|it| !it.has_hit()),
-                count(|it| it.was_primary),
-                count(|it| it.was_leader),
-                count(|it| it.was_held),
-                count(|it| it.was_second),
+                count(|entry| !entry.has_hit()),
+                count(|entry| entry.was_primary),
+                count(|entry| entry.was_leader),
+                count(|entry| entry.was_held),
+                count(|entry| entry.was_second),
                 outages.collect::<Vec<_>>().join(" ")
             );
         }
@@ -149,29 +148,29 @@ impl<'a> Page<'a> {
             let _ = write!(rows, "<tr><th>{name}</th><td>{version}</td></tr>");
         }
         let repeat = escaped(self.report.repeat());
-        format!("<table>{rows}<tr><th>again</th><td><code>{repeat}</code></td></tr></table>")
+        format!("<table>{rows}<tr><th>repeat</th><td><code>{repeat}</code></td></tr></table>")
     }
 }
 
 fn evidence(verdict: &Verdict) -> String {
     let listed = |title: &str, findings: &[Finding]| {
-        let told = findings.iter().map(|finding| {
+        let items = findings.iter().map(|finding| {
             format!(
                 "<details><summary>{title}{}</summary><pre>{}</pre></details>",
                 escaped(&finding.anomaly),
                 escaped(&finding.evidence.join("\n"))
             )
         });
-        told.collect::<String>()
+        items.collect::<String>()
     };
     let unknown = verdict.unknown.iter();
-    let unknown = unknown.map(|why| format!("<p>not proven: {}</p>", escaped(why)));
+    let unknown = unknown.map(|reason| format!("<p>inconclusive: {}</p>", escaped(reason)));
     listed("", &verdict.violations)
         + &unknown.collect::<String>()
-        + &listed("seen, and allowed: ", &verdict.allowed)
+        + &listed("allowed: ", &verdict.allowed)
 }
 
-/// Text that is no markup.
+/// Escapes text for HTML.
 fn escaped(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
     text.replace('>', "&gt;").replace('"', "&quot;")
@@ -200,7 +199,7 @@ mod tests {
             rows: vec![row(2, 1, "10.0.0.1"), row(3, 9, "10.0.0.2")],
             ..History::default()
         };
-        let blow = Blow {
+        let injection = Blow {
             at: seconds(2),
             fault: Fault::KillHost,
             member: "m1".to_owned(),
@@ -211,8 +210,8 @@ mod tests {
             missed: None,
             lasted: seconds(3),
         };
-        let least = Least::of_rounds(0);
-        let mut report = Report::new("again".to_owned(), vec![blow], &set, seconds(1), least);
+        let minimums = Least::of_rounds(0);
+        let mut report = Report::new("again".to_owned(), vec![injection], &set, seconds(1), minimums);
         let mut verdict = Verdict::new("bank", "1 read".to_owned());
         let finding = Finding::new("wrong-total", ["{1 <5>}".to_owned()]);
         verdict.violations.push(finding);
@@ -228,7 +227,7 @@ mod tests {
         };
         let html = page.html();
         for text in [
-            "This run is not good",
+            "This run failed",
             "wrong-total",
             "{1 &lt;5&gt;}",
             "KillHost",
@@ -236,7 +235,7 @@ mod tests {
         ] {
             assert!(html.contains(text), "{text}: {html}");
         }
-        assert_eq!(html.matches("class=\"reign").count(), 2, "{html}");
+        assert_eq!(html.matches("class=\"epoch").count(), 2, "{html}");
         assert_eq!(html.matches("class=\"outage\"").count(), 1, "{html}");
         for tag in ["table", "details", "svg", "g", "tr", "pre"] {
             let open = html.matches(&format!("<{tag}>")).count()
@@ -245,7 +244,7 @@ mod tests {
         }
         assert!(
             !html.contains("http://") && !html.contains("https://"),
-            "needs no network"
+            "the page must be self-contained"
         );
     }
 }

@@ -1,6 +1,7 @@
-//! Lists that grow. A transaction reads and appends to one to four lists; since every element is
-//! appended once, the longest list shows in which order transactions came. Three histories, one for
-//! each isolation level, on tables of their own.
+//! The list-append workload. Each transaction has one to four reads and appends. Elements are
+//! unique, so the longest read of a list shows the order of its writers.
+//!
+//! Each isolation level has its own table and history.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -11,31 +12,31 @@ use super::crew::{Client, FinalRead, Work};
 use crate::client::{Outcome, Session, Stage, array};
 use crate::history::{Edn, Kind};
 
-/// Lists in use at a time.
+/// Number of lists in use at a time.
 const ACTIVE: i64 = 4;
-/// A list is left after so many elements: reads stay short.
+/// Average number of elements after which a list is retired, to keep reads short.
 const LENGTH: i64 = 40;
 
-/// What transactions are begun with.
+/// A transaction isolation level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// Each statement sees what was committed before it.
+    /// Each statement sees the data committed before it began.
     ReadCommitted,
-    /// PostgreSQL's is snapshot isolation.
+    /// Snapshot isolation in PostgreSQL.
     RepeatableRead,
-    /// As if one after the other.
+    /// Equivalent to some serial execution.
     Serializable,
 }
 
 impl Isolation {
-    /// All three.
+    /// All levels, weakest first.
     pub const ALL: [Self; 3] = [
         Isolation::ReadCommitted,
         Isolation::RepeatableRead,
         Isolation::Serializable,
     ];
 
-    /// In names.
+    /// The name used in history file names.
     pub fn word(self) -> &'static str {
         match self {
             Isolation::ReadCommitted => "read-committed",
@@ -53,7 +54,7 @@ impl Isolation {
     }
 }
 
-/// The workload at one level.
+/// The list-append workload at one isolation level.
 pub struct Append {
     isolation: Isolation,
     appended: AtomicI64,
@@ -67,7 +68,7 @@ enum Step {
 }
 
 impl Append {
-    /// At this level.
+    /// Creates the workload for `isolation`.
     pub fn new(isolation: Isolation) -> Self {
         Self {
             isolation,
@@ -75,7 +76,7 @@ impl Append {
         }
     }
 
-    /// Lists so far, the newest left out.
+    /// The key of the first list in use.
     fn first_active(&self) -> i64 {
         self.appended.load(Ordering::SeqCst) / (LENGTH * ACTIVE) * ACTIVE
     }
@@ -93,7 +94,7 @@ impl Append {
         (0..steps).map(step).collect()
     }
 
-    /// Runs it up to its commit; for each step what was read.
+    /// Runs and commits a transaction. Returns its steps with the values read.
     async fn run(&self, session: &Session, steps: &[Step]) -> Result<Vec<Edn>, Outcome> {
         let begin = format!("BEGIN ISOLATION LEVEL {}", self.isolation.sql());
         session.ask(Stage::Before, &begin).await?;
@@ -110,7 +111,7 @@ impl Append {
             let list = rows.first().map(|row| array(&row[0]));
             let list = list
                 .transpose()
-                .expect("PostgreSQL prints arrays of numbers so");
+                .expect("PostgreSQL returns a valid integer array");
             done.push(written(*step, list.unwrap_or_default()));
         }
         session.ask(Stage::Commit, "COMMIT").await?;
@@ -126,28 +127,29 @@ impl Work for Append {
 
     async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let steps = self.draw(client);
-        let asked = steps.iter().map(|step| match step {
+        let request = steps.iter().map(|step| match step {
             Step::Append(..) => written(*step, Vec::new()),
             Step::Read(key) => read(*key, Edn::Nil),
         });
-        let value = Edn::Vector(asked.collect());
-        let ticket = client.recorder.invoke(client.process, "txn", value);
+        let value = Edn::Vector(request.collect());
+        let pending = client.recorder.invoke(client.process, "txn", value);
         match self.run(&session, &steps).await {
             Ok(done) => {
-                let answer = Some(Edn::Vector(done));
+                let result = Some(Edn::Vector(done));
                 client
                     .recorder
-                    .complete(ticket, Kind::Ok, answer, session.facts());
+                    .complete(pending, Kind::Ok, result, session.facts());
                 (Some(session), Kind::Ok)
             }
-            Err(Outcome { kind, more }) => {
-                // Over before it is recorded as over: a lock that is still held would be seen as order.
-                let left = match kind {
+            Err(Outcome { kind, more: extra }) => {
+                // Roll back before recording the completion, because locks that are still held
+                // would affect the observed order.
+                let reusable = match kind {
                     Kind::Fail => session.give_up().await,
                     _ => None,
                 };
-                client.recorder.complete(ticket, kind, None, more);
-                (left, kind)
+                client.recorder.complete(pending, kind, None, extra);
+                (reusable, kind)
             }
         }
     }
@@ -178,13 +180,13 @@ fn written(step: Step, list: Vec<i64>) -> Edn {
     }
 }
 
-fn all_lists(asked: &Edn, rows: &[Vec<String>]) -> Result<Edn> {
+fn all_lists(request: &Edn, rows: &[Vec<String>]) -> Result<Edn> {
     let mut lists = std::collections::BTreeMap::new();
     for row in rows {
         lists.insert(row[0].parse::<i64>()?, array(&row[1])?);
     }
-    let keys = asked.elements().context("a transaction")?.iter();
-    let keys = keys.filter_map(|it| it.elements()?.get(1)?.integer());
+    let keys = request.elements().context("the final read is not a transaction")?.iter();
+    let keys = keys.filter_map(|step| step.elements()?.get(1)?.integer());
     let filled = keys.map(|key| {
         let list = lists.remove(&key).unwrap_or_default();
         read(key, Edn::integers(list))

@@ -1,5 +1,4 @@
-//! A bank: money is moved between accounts, and the total of what is read at once never changes, on no
-//! member.
+//! The bank workload: transfers between accounts, whose total must be constant on every member.
 
 use anyhow::Result;
 use rand::RngExt as _;
@@ -8,21 +7,21 @@ use super::crew::{Client, FinalRead, Work};
 use crate::client::{Outcome, Session, Stage};
 use crate::history::{Edn, Kind};
 
-/// Accounts.
+/// The number of accounts.
 pub const ACCOUNTS: i64 = 8;
-/// What each begins with.
+/// The initial balance of each account.
 pub const BALANCE: i64 = 100;
 
 const READ: &str = "SELECT id, balance FROM bank ORDER BY id";
 
-/// Moves money, and reads balances on the primary.
+/// Transfers money and reads balances on the primary.
 pub struct Bank;
 
 /// Reads balances on one member.
 pub struct Totals;
 
 impl Bank {
-    /// Runs a transfer up to its commit; whether there was money enough.
+    /// Runs and commits a transfer. Returns `false` if the balance was insufficient.
     async fn transfer(
         &self,
         session: &Session,
@@ -65,20 +64,20 @@ impl Work for Bank {
             ("to", Edn::Integer(to)),
             ("amount", Edn::Integer(amount)),
         ]);
-        let ticket = client.recorder.invoke(client.process, "transfer", value);
-        let (left, kind, more) = match self.transfer(&session, (from, to, amount)).await {
+        let pending = client.recorder.invoke(client.process, "transfer", value);
+        let (reusable, kind, extra) = match self.transfer(&session, (from, to, amount)).await {
             Ok(true) => {
-                let facts = session.facts();
-                (Some(session), Kind::Ok, facts)
+                let fields = session.facts();
+                (Some(session), Kind::Ok, fields)
             }
             Ok(false) => (session.give_up().await, Kind::Fail, Vec::new()),
-            Err(Outcome { kind, more }) if kind == Kind::Fail => {
-                (session.give_up().await, kind, more)
+            Err(Outcome { kind, more: extra }) if kind == Kind::Fail => {
+                (session.give_up().await, kind, extra)
             }
-            Err(Outcome { kind, more }) => (None, kind, more),
+            Err(Outcome { kind, more: extra }) => (None, kind, extra),
         };
-        client.recorder.complete(ticket, kind, None, more);
-        (left, kind)
+        client.recorder.complete(pending, kind, None, extra);
+        (reusable, kind)
     }
 
     fn final_reads(&self) -> Vec<FinalRead> {
@@ -97,10 +96,10 @@ impl Work for Totals {
     }
 
     async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
-        let asked = ("read", Edn::Nil);
+        let request = ("read", Edn::Nil);
         let read = |rows: &[Vec<String>]| balances(rows).ok();
         client
-            .statement(session, Stage::Before, asked, READ, read)
+            .statement(session, Stage::Before, request, READ, read)
             .await
     }
 
@@ -109,10 +108,10 @@ impl Work for Totals {
     }
 }
 
-/// `{1 100 2 80 …}`, as elle-cli reads it.
+/// Encodes balances as `{1 100 2 80}`, the format that elle-cli reads.
 fn balances(rows: &[Vec<String>]) -> Result<Edn> {
     let pair = |row: &Vec<String>| {
-        let number = |place: usize| anyhow::Ok(Edn::Integer(row[place].parse()?));
+        let number = |index: usize| anyhow::Ok(Edn::Integer(row[index].parse()?));
         Ok((number(0)?, number(1)?))
     };
     Ok(Edn::Map(rows.iter().map(pair).collect::<Result<_>>()?))

@@ -1,4 +1,4 @@
-//! The clients of one workload and their common history.
+//! Runs the clients of one workload and records their shared history.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,56 +14,57 @@ use super::Manner;
 use crate::client::{Outcome, Places, Session, Stage};
 use crate::history::{Edn, Event, Kind, Recorder};
 
-/// Least pause between operations of a client: on a small machine the failover needs the processor, too.
+/// Minimum pause between a client's operations, which leaves CPU time for failovers on a small
+/// machine.
 const PAUSE: Duration = Duration::from_millis(20);
-/// An operation under way at the end is over by then, or its end is unknown.
+/// How long to wait for running operations when stopping. Later ones have an unknown outcome.
 const END_LIMIT: Duration = Duration::from_secs(20);
 
-/// What the clients of a workload do.
+/// The operations of a workload.
 pub trait Work: Send + Sync + 'static {
-    /// Tables and first rows. Run once.
+    /// The SQL that creates the tables and initial rows.
     fn tables(&self) -> String;
 
-    /// One operation: the session if it can be used again, and how it ended.
+    /// Runs one operation. Returns the session if it is reusable, and the outcome.
     fn one(
         &self,
         session: Session,
         client: &mut Client,
     ) -> impl Future<Output = (Option<Session>, Kind)> + Send;
 
-    /// Reads of everything, once all clients have ended.
+    /// The reads to run after all clients have stopped.
     fn final_reads(&self) -> Vec<FinalRead>;
 }
 
-/// A read at the end, on every member.
+/// A read that runs on every member at the end of the run.
 pub struct FinalRead {
-    /// Its name in the history.
+    /// The operation's name in the history.
     pub f: &'static str,
-    /// As it is invoked.
+    /// The value of the invocation event.
     pub value: Edn,
-    /// A statement.
+    /// The query.
     pub sql: String,
-    /// What the rows mean.
+    /// Converts the invocation value and the result rows to the completion value.
     pub read: fn(&Edn, &[Vec<String>]) -> Result<Edn>,
 }
 
-/// One client, between its operations.
+/// The state of one client.
 pub struct Client {
-    /// Where it records.
+    /// The workload's recorder.
     pub recorder: Arc<Recorder>,
-    /// Its present number.
+    /// The current process number.
     pub process: i64,
-    /// How many sessions it had.
+    /// The number of sessions opened so far.
     pub sessions: i64,
-    /// Between its operations.
+    /// The pause between operations.
     pub pause: Duration,
-    /// What it draws from.
+    /// The client's random number generator.
     pub chance: StdRng,
 }
 
 impl Client {
-    /// A single statement that commits itself or only reads, recorded. `read` makes the answer; an
-    /// answer of none is a `fail`: there was nothing to do.
+    /// Runs and records one autocommit or read-only statement. `read` converts the rows to the
+    /// result; `None` records a `fail`, meaning that the statement had no effect.
     pub async fn statement(
         &mut self,
         session: Session,
@@ -72,22 +73,22 @@ impl Client {
         sql: &str,
         read: impl FnOnce(&[Vec<String>]) -> Option<Edn>,
     ) -> (Option<Session>, Kind) {
-        let ticket = self.recorder.invoke(self.process, f, value);
+        let pending = self.recorder.invoke(self.process, f, value);
         match session.ask(stage, sql).await {
             Ok(rows) => {
-                let answer = read(&rows);
-                let kind = if answer.is_some() {
+                let result = read(&rows);
+                let kind = if result.is_some() {
                     Kind::Ok
                 } else {
                     Kind::Fail
                 };
-                let mut facts = session.facts();
-                facts.push(("session".to_owned(), Edn::Integer(self.sessions)));
-                self.recorder.complete(ticket, kind, answer, facts);
+                let mut fields = session.facts();
+                fields.push(("session".to_owned(), Edn::Integer(self.sessions)));
+                self.recorder.complete(pending, kind, result, fields);
                 (Some(session), kind)
             }
-            Err(Outcome { kind, more }) => {
-                self.recorder.complete(ticket, kind, None, more);
+            Err(Outcome { kind, more: extra }) => {
+                self.recorder.complete(pending, kind, None, extra);
                 (None, kind)
             }
         }
@@ -95,107 +96,107 @@ impl Client {
 }
 
 impl Client {
-    /// Statements that commit themselves, each sent once the one before was acknowledged; the first that was not ends
-    /// them. Their answers are what was asked.
+    /// Runs autocommit statements in order, stopping at the first that is not acknowledged. Each
+    /// completion repeats its invocation value.
     pub async fn in_turn(
         &mut self,
         session: Session,
         steps: Vec<(&'static str, Edn, String)>,
     ) -> (Option<Session>, Kind) {
-        let mut at_hand = session;
+        let mut current = session;
         for (f, value, sql) in steps {
-            let asked = (f, value.clone());
-            let ended = self.statement(at_hand, Stage::Commit, asked, &sql, |_| Some(value));
-            at_hand = match ended.await {
+            let request = (f, value.clone());
+            let ended = self.statement(current, Stage::Commit, request, &sql, |_| Some(value));
+            current = match ended.await {
                 (Some(session), Kind::Ok) => session,
                 ended => return ended,
             };
         }
-        (Some(at_hand), Kind::Ok)
+        (Some(current), Kind::Ok)
     }
 }
 
-/// Clients at work.
+/// The running clients of one workload.
 pub struct Crew {
     name: String,
     recorder: Arc<Recorder>,
-    /// Each client holds one of these until it has ended.
+    /// The stop flag. Each client holds a reference until it exits.
     is_over: Arc<AtomicBool>,
     final_reads: Box<dyn Fn() -> Vec<FinalRead>>,
 }
 
 impl Crew {
-    /// Makes the tables and starts so many clients that follow the primary.
+    /// Creates the tables and starts `clients` clients that follow the primary.
     ///
     /// # Errors
-    /// There is no primary to make tables on.
+    /// There is no primary, or the tables could not be created.
     pub fn start<W: Work>(
         cluster: &Cluster,
         name: &str,
         work: Arc<W>,
         clients: u64,
-        manner: Manner,
+        options: Manner,
     ) -> Result<Self> {
         let [primary] = cluster.primaries()[..] else {
             bail!("no primary: {}", cluster.seen())
         };
         cluster
             .sql(primary, &work.tables())
-            .context("make tables")?;
+            .context("could not create the workload's tables")?;
         let reader = work.clone();
-        let crew = Self {
+        let group = Self {
             name: name.to_owned(),
             recorder: Arc::default(),
             is_over: Arc::default(),
             final_reads: Box::new(move || reader.final_reads()),
         };
-        let places = Places::of(cluster);
+        let servers = Places::of(cluster);
         for number in 0..clients {
-            let client = crew.client(manner, number << 8);
-            let (places, work, is_over) = (places.clone(), work.clone(), crew.is_over.clone());
+            let client = group.client(options, number << 8);
+            let (servers, work, stopping) = (servers.clone(), work.clone(), group.is_over.clone());
             cluster.start_task(async move {
                 let mut turn = usize::try_from(number).unwrap_or(0);
                 let mut client = client;
-                while !is_over.load(Ordering::SeqCst) {
-                    if let Some(session) = places.primary(&mut turn).await {
-                        work_on(&*work, session, &mut client, &is_over).await;
+                while !stopping.load(Ordering::SeqCst) {
+                    if let Some(session) = servers.primary(&mut turn).await {
+                        work_on(&*work, session, &mut client, &stopping).await;
                     }
                 }
             });
         }
-        Ok(crew)
+        Ok(group)
     }
 
-    /// One more client on each member with PostgreSQL, bound to it whatever it is.
-    pub fn add_on_each<W: Work>(&mut self, cluster: &Cluster, work: Arc<W>, manner: Manner) {
-        let places = Places::of(cluster);
-        for place in 0..places.len() {
-            let client = self.client(manner, (place as u64) << 16);
-            let places = places.only(place);
-            let (work, is_over) = (work.clone(), self.is_over.clone());
+    /// Starts one more client for each PostgreSQL server, pinned to it regardless of its role.
+    pub fn add_on_each<W: Work>(&mut self, cluster: &Cluster, work: Arc<W>, options: Manner) {
+        let servers = Places::of(cluster);
+        for index in 0..servers.len() {
+            let client = self.client(options, (index as u64) << 16);
+            let servers = servers.only(index);
+            let (work, stopping) = (work.clone(), self.is_over.clone());
             cluster.start_task(async move {
                 let (mut turn, mut client) = (0, client);
-                while !is_over.load(Ordering::SeqCst) {
-                    if let Some(session) = places.any(&mut turn).await {
-                        work_on(&*work, session, &mut client, &is_over).await;
+                while !stopping.load(Ordering::SeqCst) {
+                    if let Some(session) = servers.any(&mut turn).await {
+                        work_on(&*work, session, &mut client, &stopping).await;
                     }
                 }
             });
         }
     }
 
-    /// Operations that took effect so far.
+    /// The number of successful operations so far.
     pub fn count_ok(&self) -> usize {
         self.recorder.count_ok()
     }
 
-    /// Ends its clients; what is under way after the limit stays without an end.
+    /// Stops the clients. Operations still running after the timeout get no completion event.
     pub fn end(&self) {
         self.is_over.store(true, Ordering::SeqCst);
-        let ended = wait_until("clients end", END_LIMIT, || {
+        let ended = wait_until("the clients to stop", END_LIMIT, || {
             match Arc::strong_count(&self.is_over) {
                 1 => Ok(()),
-                held => Err(format!("{} at work", held - 1)),
+                references => Err(format!("{} still running", references - 1)),
             }
         });
         if let Err(error) = ended {
@@ -203,65 +204,65 @@ impl Crew {
         }
     }
 
-    /// Reads everything on every member; the members are level.
+    /// Runs the final reads on every member. The standbys must have caught up.
     ///
     /// # Errors
-    /// A member could not be read.
+    /// A member could not be queried.
     pub fn read_all(&self, cluster: &Cluster) -> Result<()> {
-        for (place, member) in cluster.members.iter().enumerate() {
+        for (index, member) in cluster.members.iter().enumerate() {
             if member.is_witness {
                 continue;
             }
-            let places = Places::of(cluster).only(place);
+            let servers = Places::of(cluster).only(index);
             let (recorder, reads) = (self.recorder.clone(), (self.final_reads)());
             let done = cluster.run(async move {
-                let session = places.any(&mut 0).await.context("connect")?;
+                let session = servers.any(&mut 0).await.context("could not connect")?;
                 let process = recorder.process();
                 for read in reads {
-                    let ticket = recorder.invoke(process, read.f, read.value.clone());
+                    let pending = recorder.invoke(process, read.f, read.value.clone());
                     let rows = session.ask(Stage::Before, &read.sql).await;
-                    let rows = rows.map_err(|it| anyhow::anyhow!("{}: {it:?}", read.sql))?;
-                    let answer = (read.read)(&read.value, &rows)?;
-                    let mut facts = session.facts();
-                    facts.push(("final".to_owned(), Edn::Bool(true)));
-                    recorder.complete(ticket, Kind::Ok, Some(answer), facts);
+                    let rows = rows.map_err(|outcome| anyhow::anyhow!("{}: {outcome:?}", read.sql))?;
+                    let result = (read.read)(&read.value, &rows)?;
+                    let mut fields = session.facts();
+                    fields.push(("final".to_owned(), Edn::Bool(true)));
+                    recorder.complete(pending, Kind::Ok, Some(result), fields);
                 }
                 anyhow::Ok(())
             });
-            done.with_context(|| format!("final reads of {} on {}", self.name, member.name))?;
+            done.with_context(|| format!("could not run the final reads of {} on {}", self.name, member.name))?;
         }
         Ok(())
     }
 
-    /// Its name and everything recorded.
+    /// Returns the workload's name and its events.
     pub fn into_history(self) -> (String, Vec<Event>) {
         (self.name, self.recorder.events())
     }
 
-    fn client(&self, manner: Manner, number: u64) -> Client {
+    fn client(&self, options: Manner, number: u64) -> Client {
         Client {
-            pause: manner.pause.max(PAUSE),
+            pause: options.pause.max(PAUSE),
             process: self.recorder.process(),
             recorder: self.recorder.clone(),
             sessions: 0,
-            chance: StdRng::seed_from_u64(manner.seed ^ number),
+            chance: StdRng::seed_from_u64(options.seed ^ number),
         }
     }
 }
 
-async fn work_on<W: Work>(work: &W, session: Session, client: &mut Client, is_over: &AtomicBool) {
+async fn work_on<W: Work>(work: &W, session: Session, client: &mut Client, stopping: &AtomicBool) {
     client.sessions += 1;
-    let mut at_hand = Some(session);
-    while let Some(session) = at_hand.take() {
-        if is_over.load(Ordering::SeqCst) || session.is_closed() {
+    let mut current = Some(session);
+    while let Some(session) = current.take() {
+        if stopping.load(Ordering::SeqCst) || session.is_closed() {
             return;
         }
-        let (left, kind) = work.one(session, client).await;
+        let (reusable, kind) = work.one(session, client).await;
         if kind == Kind::Info {
-            // Its end is unknown: this number may have an operation under way for ever.
+            // The operation may never complete, so its process number cannot be reused.
             client.process = client.recorder.process();
         }
-        at_hand = left;
+        current = reusable;
         tokio::time::sleep(client.pause).await;
     }
 }

@@ -1,5 +1,4 @@
-//! Tables that are made, changed and dropped while things break: at the end every member has the same ones, and those
-//! that the answers explain.
+//! The DDL workload: creates, alters, indexes and drops tables.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -9,14 +8,14 @@ use super::crew::{Client, FinalRead, Work};
 use crate::client::Session;
 use crate::history::{Edn, Kind};
 
-/// Each table with its columns and indexes.
+/// Lists each table with its numbers of columns and indexes.
 const READ: &str = "SELECT substr(relname, 5)::int AS n, relnatts - dropped, \
        (SELECT count(*) FROM pg_index WHERE indrelid = c.oid) \
      FROM pg_class c, LATERAL (SELECT count(*) AS dropped FROM pg_attribute \
        WHERE attrelid = c.oid AND attisdropped) d \
      WHERE relkind = 'r' AND relname ~ '^ddl_[0-9]+$' ORDER BY n";
 
-/// The workload.
+/// The DDL workload, with the number of the next table.
 #[derive(Default)]
 pub struct Ddl(AtomicI64);
 
@@ -25,7 +24,7 @@ impl Work for Ddl {
         String::new()
     }
 
-    /// One table's life; every second one is dropped at its end.
+    /// Runs all steps on a new table. Every second table is dropped at the end.
     async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let table = self.0.fetch_add(1, Ordering::SeqCst);
         let step = |f: &'static str, sql: String| (f, Edn::Integer(table), sql);
@@ -36,8 +35,8 @@ impl Work for Ddl {
             step("remove", format!("ALTER TABLE ddl_{table} DROP b")),
             step("drop", format!("DROP TABLE ddl_{table}")),
         ];
-        let wanted = if table % 2 == 0 { 5 } else { 4 };
-        let steps = steps.into_iter().take(wanted);
+        let count = if table % 2 == 0 { 5 } else { 4 };
+        let steps = steps.into_iter().take(count);
         client.in_turn(session, steps.collect()).await
     }
 
@@ -48,7 +47,7 @@ impl Work for Ddl {
             sql: READ.to_owned(),
             read: |_, rows| {
                 let table = |row: &Vec<String>| {
-                    let numbers = row.iter().map(|it| Ok(it.parse()?));
+                    let numbers = row.iter().map(|column| Ok(column.parse()?));
                     anyhow::Ok(Edn::integers(numbers.collect::<Result<Vec<i64>>>()?))
                 };
                 Ok(Edn::Vector(rows.iter().map(table).collect::<Result<_>>()?))

@@ -1,5 +1,5 @@
-//! What is done while things break. The set's writers always write: they are how two primaries and
-//! outages are seen. The others run beside them as chosen.
+//! Client workloads. The `set` writers always run, because they detect split-brain and measure
+//! outages. The selected workloads run alongside them.
 
 mod append;
 mod bank;
@@ -33,100 +33,100 @@ use sequential::Chains;
 use set::Set;
 use set_full::SetFull;
 
-/// What clients do.
+/// The workloads to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Choice {
-    /// Only numbered rows.
+    /// Only insert numbered rows.
     Set,
-    /// Lists that grow, in transactions, at three isolation levels.
+    /// Append to lists in transactions, at three isolation levels.
     Append,
-    /// Reads, writes and compare-and-set of single values.
+    /// Read, write and compare-and-set single values.
     Register,
-    /// Transfers; the total stays.
+    /// Transfer money between accounts with a constant total.
     Bank,
-    /// A number that only grows, read on every member.
+    /// Increment a counter and read it on every member.
     Monotonic,
-    /// Sets read all the time: there at once, and never gone.
+    /// Add to sets while reading them continuously.
     SetFull,
-    /// Writes that follow each other: whoever sees one sees those before it.
+    /// Write ordered chains and read them in reverse on every member.
     Sequential,
-    /// Sets whose clients cancel their statements.
+    /// Add to sets and cancel the statements.
     Cancel,
-    /// Tables made, changed and dropped.
+    /// Create, alter and drop tables.
     Ddl,
-    /// All of them.
+    /// Run all workloads.
     All,
 }
 
-/// How all of them work.
+/// The options shared by all workloads.
 #[derive(Clone, Copy, Debug)]
 pub struct Manner {
-    /// What they draw from.
+    /// The random seed.
     pub seed: u64,
-    /// Between the rows of a writer of the set, and at least between other operations.
+    /// The pause between a `set` writer's rows, and the minimum pause between other operations.
     pub pause: Duration,
-    /// Some come through HAProxy.
+    /// Whether some writers connect through HAProxy.
     pub has_router: bool,
 }
 
-/// Clients at work.
+/// The running workloads.
 pub struct Workloads {
     set: Set,
     crews: Vec<Crew>,
 }
 
-/// What they recorded.
+/// The histories of all workloads.
 pub struct Recorded {
-    /// Of the set's writers.
+    /// The history of the `set` writers.
     pub set: History,
-    /// Of each workload, by name.
+    /// The name and events of each workload.
     pub histories: Vec<(String, Vec<Event>)>,
 }
 
 impl Workloads {
-    /// Makes tables and starts clients.
+    /// Creates the tables and starts the clients.
     ///
     /// # Errors
-    /// There is no primary to make tables on.
-    pub fn start(cluster: &Cluster, choice: Choice, manner: Manner) -> Result<Self> {
-        let is_chosen = |it: Choice| choice == it || choice == Choice::All;
+    /// There is no primary, or the tables could not be created.
+    pub fn start(cluster: &Cluster, choice: Choice, options: Manner) -> Result<Self> {
+        let is_chosen = |kind: Choice| choice == kind || choice == Choice::All;
         let mut all: Vec<Crew> = Vec::new();
         if is_chosen(Choice::Append) {
             for isolation in Isolation::ALL {
                 let name = format!("append-{}", isolation.word());
                 let work = Arc::new(Append::new(isolation));
-                all.push(Crew::start(cluster, &name, work, 3, manner)?);
+                all.push(Crew::start(cluster, &name, work, 3, options)?);
             }
         }
         if is_chosen(Choice::Register) {
             let work = Arc::new(Register::default());
-            all.push(Crew::start(cluster, "register", work, 4, manner)?);
+            all.push(Crew::start(cluster, "register", work, 4, options)?);
         }
         if is_chosen(Choice::Bank) {
-            let mut crew = Crew::start(cluster, "bank", Arc::new(Bank), 3, manner)?;
-            crew.add_on_each(cluster, Arc::new(bank::Totals), manner);
-            all.push(crew);
+            let mut group = Crew::start(cluster, "bank", Arc::new(Bank), 3, options)?;
+            group.add_on_each(cluster, Arc::new(bank::Totals), options);
+            all.push(group);
         }
         if is_chosen(Choice::Monotonic) {
-            let mut crew =
-                Crew::start(cluster, "monotonic", Arc::new(Raise::default()), 1, manner)?;
-            crew.add_on_each(cluster, Arc::new(Follow), manner);
-            all.push(crew);
+            let mut group =
+                Crew::start(cluster, "monotonic", Arc::new(Raise::default()), 1, options)?;
+            group.add_on_each(cluster, Arc::new(Follow), options);
+            all.push(group);
         }
         if is_chosen(Choice::SetFull) {
             let work = Arc::new(SetFull::new());
-            all.push(Crew::start(cluster, "set-full", work, 3, manner)?);
+            all.push(Crew::start(cluster, "set-full", work, 3, options)?);
         }
         if is_chosen(Choice::Sequential) {
             let work = Arc::new(Chains::default());
-            let look = Arc::new(work.look());
-            let mut crew = Crew::start(cluster, "sequential", work, 2, manner)?;
-            crew.add_on_each(cluster, look, manner);
-            all.push(crew);
+            let reader = Arc::new(work.look());
+            let mut group = Crew::start(cluster, "sequential", work, 2, options)?;
+            group.add_on_each(cluster, reader, options);
+            all.push(group);
         }
         if is_chosen(Choice::Cancel) {
             let work = Arc::new(SetFull::cancelled());
-            all.push(Crew::start(cluster, "cancel", work, 3, manner)?);
+            all.push(Crew::start(cluster, "cancel", work, 3, options)?);
         }
         if is_chosen(Choice::Ddl) {
             all.push(Crew::start(
@@ -134,40 +134,41 @@ impl Workloads {
                 "ddl",
                 Arc::new(Ddl::default()),
                 2,
-                manner,
+                options,
             )?);
         }
         let is_alone = all.is_empty() && cluster.profile().is_none();
-        let set = Set::start(cluster, if is_alone { 8 } else { 3 }, manner)?;
+        let set = Set::start(cluster, if is_alone { 8 } else { 3 }, options)?;
         Ok(Self { set, crews: all })
     }
 
-    /// Least number of operations that took effect, over all workloads but the set.
+    /// The lowest number of successful operations among the workloads other than `set`.
     pub fn least_ok(&self) -> Option<usize> {
         self.crews.iter().map(Crew::count_ok).min()
     }
 
-    /// Rows acknowledged to the following writers of the set.
+    /// The number of rows acknowledged to the `set` writers that follow the primary.
     pub fn count(&self) -> usize {
         self.set.count()
     }
 
-    /// The newest row acknowledged to a following writer of the set later than `since`.
+    /// The newest row acknowledged to such a writer after `since`.
     pub fn newest_after(&self, since: Duration) -> Option<Row> {
         self.set.newest_after(since)
     }
 
-    /// Ends all clients; then, if the cluster is well, reads everything on every member.
+    /// Stops all clients. If the cluster has a healthy primary, runs the final reads on every
+    /// member.
     ///
     /// # Errors
-    /// Members did not become level, so that final reads would mean nothing.
+    /// The standbys did not catch up, or a final read failed.
     pub fn stop(self, cluster: &Cluster, primary: Option<usize>) -> Result<Recorded> {
         self.crews.iter().for_each(Crew::end);
         let set = self.set.stop();
         if let Some(primary) = primary {
             cluster.wait_level(primary, cluster_tests::PATIENCE)?;
-            for crew in &self.crews {
-                crew.read_all(cluster)?;
+            for group in &self.crews {
+                group.read_all(cluster)?;
             }
         }
         let recorded = self.crews.into_iter().map(Crew::into_history);

@@ -1,5 +1,5 @@
-//! One number that only grows: one client raises it on the primary, and one is bound to each member and
-//! reads it there, with the position of WAL that the member has come to.
+//! The monotonic workload: one client increments a counter on the primary, and one client per
+//! member reads it together with that member's LSN.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -9,17 +9,17 @@ use super::crew::{Client, FinalRead, Work};
 use crate::client::{Session, Stage};
 use crate::history::{Edn, Kind};
 
-/// The value, whether the server is a standby, and its position in bytes. A session keeps one
-/// snapshot a statement; the position is read after it and may be newer, never older.
+/// Reads the counter, the server's role and its LSN. The LSN is read after the statement's snapshot
+/// is taken, so it may be newer than the value but never older.
 const READ: &str = "SELECT v, pg_is_in_recovery(), \
      CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END \
      - '0/0'::pg_lsn FROM monotonic";
 
-/// Raises it.
+/// Increments the counter.
 #[derive(Default)]
 pub struct Raise(AtomicI64);
 
-/// Reads it on one member.
+/// Reads the counter on one member.
 pub struct Follow;
 
 impl Work for Raise {
@@ -29,12 +29,12 @@ impl Work for Raise {
 
     async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
         let next = self.0.fetch_add(1, Ordering::SeqCst) + 1;
-        // A write without an answer may still come: it must not lower what is there.
+        // An earlier write with an unknown outcome may still commit, and must not lower the value.
         let sql = format!("UPDATE monotonic SET v = greatest(v, {next})");
-        let asked = ("write", Edn::Integer(next));
-        let answer = Some(Edn::Integer(next));
+        let request = ("write", Edn::Integer(next));
+        let result = Some(Edn::Integer(next));
         client
-            .statement(session, Stage::Commit, asked, &sql, |_| answer)
+            .statement(session, Stage::Commit, request, &sql, |_| result)
             .await
     }
 
@@ -54,10 +54,10 @@ impl Work for Follow {
     }
 
     async fn one(&self, session: Session, client: &mut Client) -> (Option<Session>, Kind) {
-        let asked = ("read", Edn::Nil);
+        let request = ("read", Edn::Nil);
         let read = |rows: &[Vec<String>]| seen(rows).ok();
         client
-            .statement(session, Stage::Before, asked, READ, read)
+            .statement(session, Stage::Before, request, READ, read)
             .await
     }
 
@@ -67,7 +67,7 @@ impl Work for Follow {
 }
 
 fn seen(rows: &[Vec<String>]) -> Result<Edn> {
-    let row = rows.first().context("the one row")?;
+    let row = rows.first().context("the counter row is missing")?;
     Ok(Edn::map([
         ("v", Edn::Integer(row[0].parse()?)),
         ("standby", Edn::Bool(row[1] == "t")),

@@ -1,5 +1,6 @@
-//! Single values: read, written, and written only if they are what they are thought to be. Each key
-//! gets few operations, because the time to judge one grows with what overlaps on it.
+//! The register workload: reads, writes and compare-and-set operations on single values.
+//!
+//! Each key gets few operations, because checking time grows with the number of concurrent ones.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -10,14 +11,14 @@ use super::crew::{Client, FinalRead, Work};
 use crate::client::{Session, Stage};
 use crate::history::{Edn, Kind};
 
-/// Keys in use at a time.
+/// Number of keys in use at a time.
 const ACTIVE: i64 = 2;
-/// A key is left after so many operations.
+/// Average number of operations after which a key is retired.
 const OPERATIONS: i64 = 60;
-/// Values are below this, so that compare-and-set often finds what it expects.
+/// Exclusive upper bound of the values; small, so that compare-and-set often succeeds.
 const VALUES: i64 = 5;
 
-/// The workload.
+/// The register workload.
 #[derive(Default)]
 pub struct Register {
     begun: AtomicI64,
@@ -36,10 +37,10 @@ impl Work for Register {
         match client.chance.random_range(0..3) {
             0 => {
                 let sql = format!("SELECT v FROM register WHERE k = {key}");
-                let asked = ("read", keyed(Edn::Nil));
+                let request = ("read", keyed(Edn::Nil));
                 let read = |rows: &[Vec<String>]| value(rows).ok().map(keyed);
                 client
-                    .statement(session, Stage::Before, asked, &sql, read)
+                    .statement(session, Stage::Before, request, &sql, read)
                     .await
             }
             1 => {
@@ -48,9 +49,9 @@ impl Work for Register {
                      ON CONFLICT (k) DO UPDATE SET v = EXCLUDED.v"
                 );
                 let value = keyed(Edn::Integer(new));
-                let asked = ("write", value.clone());
+                let request = ("write", value.clone());
                 client
-                    .statement(session, Stage::Commit, asked, &sql, |_| Some(value))
+                    .statement(session, Stage::Commit, request, &sql, |_| Some(value))
                     .await
             }
             _ => {
@@ -59,10 +60,10 @@ impl Work for Register {
                     "UPDATE register SET v = {new} WHERE k = {key} AND v = {old} RETURNING v"
                 );
                 let value = keyed(Edn::integers([old, new]));
-                let asked = ("cas", value.clone());
+                let request = ("cas", value.clone());
                 let read = |rows: &[Vec<String>]| (!rows.is_empty()).then_some(value);
                 client
-                    .statement(session, Stage::Commit, asked, &sql, read)
+                    .statement(session, Stage::Commit, request, &sql, read)
                     .await
             }
         }
@@ -74,9 +75,9 @@ impl Work for Register {
             f: "read",
             value: Edn::Vector(vec![Edn::Integer(key), Edn::Nil]),
             sql: format!("SELECT v FROM register WHERE k = {key}"),
-            read: |asked, rows| {
-                let key = asked.elements().and_then(|it| it.first());
-                let key = key.context("a key")?.clone();
+            read: |request, rows| {
+                let key = request.elements().and_then(|pair| pair.first());
+                let key = key.context("the final read has no key")?.clone();
                 Ok(Edn::Vector(vec![key, value(rows)?]))
             },
         };

@@ -1,5 +1,5 @@
-//! Chains: one client writes the links of a chain one after the other, each once the one before was acknowledged.
-//! Whoever looks at the newest link first, on whatever member, must then find all the older ones.
+//! The sequential workload: a client writes the links of a chain in order, each after the previous
+//! one was acknowledged. Readers on every member query the links in reverse order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -11,9 +11,9 @@ use super::crew::{Client, FinalRead, Work};
 use crate::client::{Session, Stage, array};
 use crate::history::{Edn, Kind};
 
-/// Links of a chain.
+/// Number of links in a chain.
 const LINKS: i64 = 5;
-/// Looked at: one of so many of the newest chains.
+/// Readers choose among this many of the newest chains.
 const NEWEST: i64 = 6;
 
 /// Writes chains.
@@ -22,13 +22,13 @@ pub struct Chains {
     begun: Arc<AtomicI64>,
 }
 
-/// Looks at them, on one member.
+/// Reads chains on one member.
 pub struct Look {
     begun: Arc<AtomicI64>,
 }
 
 impl Chains {
-    /// Somebody who looks at these.
+    /// Creates a reader for these chains.
     pub fn look(&self) -> Look {
         Look {
             begun: self.begun.clone(),
@@ -76,8 +76,8 @@ impl Work for Look {
         let newest = self.begun.load(Ordering::SeqCst);
         let back = client.chance.random_range(0..NEWEST);
         let chain = (newest - back).max(0);
-        let value = |it: Edn| Edn::Vector(vec![Edn::Integer(chain), it]);
-        let ticket = client
+        let value = |links: Edn| Edn::Vector(vec![Edn::Integer(chain), links]);
+        let pending = client
             .recorder
             .invoke(client.process, "read", value(Edn::Nil));
         let mut found = Vec::new();
@@ -88,14 +88,14 @@ impl Work for Look {
                 Ok(_) => found.push(link),
                 Err(outcome) => {
                     let kind = outcome.kind;
-                    client.recorder.complete(ticket, kind, None, outcome.more);
+                    client.recorder.complete(pending, kind, None, outcome.more);
                     return (None, kind);
                 }
             }
         }
-        let answer = Some(value(Edn::integers(found)));
-        let facts = session.facts();
-        client.recorder.complete(ticket, Kind::Ok, answer, facts);
+        let result = Some(value(Edn::integers(found)));
+        let fields = session.facts();
+        client.recorder.complete(pending, Kind::Ok, result, fields);
         (Some(session), Kind::Ok)
     }
 

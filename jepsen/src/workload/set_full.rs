@@ -1,5 +1,6 @@
-//! Sets that grow and are read all the time, on the primary: what was acknowledged is there at once, and what was read
-//! once never disappears. The same with clients that cancel their statements, most of them while they commit.
+//! The set-full workload: adds to sets and reads them continuously on the primary.
+//!
+//! In the cancel variant, clients cancel their inserts, usually during the commit.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -11,12 +12,13 @@ use super::crew::{Client, FinalRead, Work};
 use crate::client::{Session, Stage};
 use crate::history::{Edn, Kind};
 
-/// A set is left after so many operations.
+/// Number of operations after which a new set is started.
 const OPERATIONS: i64 = 200;
-/// A statement is cancelled after less than this: most commits take longer than some of it.
+/// Upper bound of the random delay before a cancel request, chosen so that most requests arrive
+/// during the commit.
 const CANCELLED_WITHIN_US: u64 = 4_000;
 
-/// The workload.
+/// The set-full or cancel workload.
 pub struct SetFull {
     begun: AtomicI64,
     table: &'static str,
@@ -24,7 +26,7 @@ pub struct SetFull {
 }
 
 impl SetFull {
-    /// Nobody cancels.
+    /// Creates the workload without cancellation.
     pub fn new() -> Self {
         Self {
             begun: AtomicI64::new(0),
@@ -33,7 +35,7 @@ impl SetFull {
         }
     }
 
-    /// Every addition is cancelled after a moment, if it has not ended.
+    /// Creates the workload that cancels every insert still running after a short random delay.
     pub fn cancelled() -> Self {
         Self {
             table: "cancelled",
@@ -59,26 +61,27 @@ impl Work for SetFull {
         let begun = self.begun.fetch_add(1, Ordering::SeqCst);
         let newest = begun / OPERATIONS;
         if client.chance.random_bool(0.5) {
-            // Mostly the set that grows; now and then an older one, which must not have lost anything.
+            // Usually read the current set, and sometimes an older one to check that it lost
+            // nothing.
             let key = match client.chance.random_bool(0.2) {
                 true => client.chance.random_range(0..=newest),
                 false => newest,
             };
-            let asked = ("read", keyed(key, Edn::Nil));
+            let request = ("read", keyed(key, Edn::Nil));
             let read = |rows: &[Vec<String>]| Some(keyed(key, elements(rows).ok()?));
             let session = session.cancelling(None);
             return client
-                .statement(session, Stage::Before, asked, &self.select(key), read)
+                .statement(session, Stage::Before, request, &self.select(key), read)
                 .await;
         }
         let sql = format!("INSERT INTO {} VALUES ({newest}, {begun})", self.table);
         let value = keyed(newest, Edn::Integer(begun));
-        let asked = ("add", value.clone());
+        let request = ("add", value.clone());
         let after = Duration::from_micros(client.chance.random_range(0..CANCELLED_WITHIN_US));
         let session = session.cancelling(self.cancels.then_some(after));
         let read = |_: &[Vec<String>]| Some(value);
         client
-            .statement(session, Stage::Commit, asked, &sql, read)
+            .statement(session, Stage::Commit, request, &sql, read)
             .await
     }
 
@@ -88,9 +91,9 @@ impl Work for SetFull {
             f: "read",
             value: keyed(key, Edn::Nil),
             sql: self.select(key),
-            read: |asked, rows| {
-                let key = asked.elements().and_then(|it| it.first()?.integer());
-                Ok(keyed(key.context("a key")?, elements(rows)?))
+            read: |request, rows| {
+                let key = request.elements().and_then(|pair| pair.first()?.integer());
+                Ok(keyed(key.context("the final read has no key")?, elements(rows)?))
             },
         };
         (0..=newest).map(read).collect()

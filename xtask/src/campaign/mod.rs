@@ -1,5 +1,5 @@
-//! Campaigns: runs of chaos over all profiles, one after the other or side by side, for as long as is asked, and
-//! what came of each on record. The next one goes on where this one ended.
+//! Runs chaos tests across all profiles for a given time and records the results. Each campaign
+//! continues where the previous one stopped.
 
 mod page;
 mod profiles;
@@ -19,50 +19,51 @@ use crate::{root, tools};
 use profiles::{PROFILES, Profile};
 use record::Record;
 
-/// What is asked for.
+/// Options of `cargo xtask campaign`.
 #[derive(clap::Args)]
 pub struct Wanted {
-    /// How long runs are begun.
+    /// Keep starting new runs for this many minutes.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
-    /// How long each run breaks things.
+    /// Inject faults for this many minutes in each run.
     #[arg(long, default_value_t = 10)]
     each: u64,
-    /// Only clusters of so many members: 3 or 5.
+    /// Run only the profiles with this many members: 3 or 5.
     #[arg(long)]
     members: Option<u8>,
-    /// Only these profiles; repeatable.
+    /// Run only this profile. Repeatable.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// How many runs at once.
+    /// Set the number of concurrent runs.
     #[arg(long, default_value_t = 1)]
     jobs: u64,
-    /// Try these programs instead of building: a folder with `cluster-jepsen` and all of ours.
+    /// Use `cluster-jepsen` and the product binaries from this directory instead of building them.
     #[arg(long, value_name = "FOLDER")]
     programs: Option<PathBuf>,
-    /// Between the rows of a writer, in milliseconds; with several runs at once a machine needs room to fail over.
+    /// Pause this many milliseconds between a writer's rows, to leave CPU time for failovers in
+    /// concurrent runs.
     #[arg(long, default_value_t = 40)]
     pause_ms: u64,
 }
 
-/// What does a run.
+/// The binary that performs a run.
 const TOOL: &str = "cluster-jepsen";
-/// The profile whose newest good run is kept in full.
+/// The profile whose latest passing run is published as an example.
 const SHOWN: &str = "members";
-/// Where.
+/// The path of the example report.
 const SHOWN_AT: &str = "docs/proof/one-run.html";
-/// Tried when it is asked for by name.
+/// The profile that runs only when selected with `--only`.
 const BY_NAME: &str = "soak";
 
-/// What every run is made of.
+/// The binaries under test.
 struct Build {
-    /// The programs: copies, so that what is tested stays the same whatever is built meanwhile.
+    /// A directory with copies of the binaries, so that later builds do not affect the campaign.
     programs: PathBuf,
-    /// Of the source they were built from.
+    /// The commit that was checked out.
     commit: String,
 }
 
-/// What the jobs share.
+/// The state shared between jobs.
 struct Shared {
     record: Record,
     under_way: BTreeSet<&'static str>,
@@ -72,21 +73,21 @@ struct Shared {
 /// Runs the campaign.
 ///
 /// # Errors
-/// A run was not good.
-pub fn run(wanted: &Wanted) -> Result<()> {
-    let is_wanted = |it: &&Profile| {
-        wanted.members.is_none_or(|members| members == it.members)
-            && match wanted.only.is_empty() {
-                true => it.name != BY_NAME,
-                false => wanted.only.iter().any(|name| name == it.name),
+/// A run failed.
+pub fn run(options: &Wanted) -> Result<()> {
+    let is_wanted = |candidate: &&Profile| {
+        options.members.is_none_or(|members| members == candidate.members)
+            && match options.only.is_empty() {
+                true => candidate.name != BY_NAME,
+                false => options.only.iter().any(|name| name == candidate.name),
             }
     };
     let chosen: Vec<&'static Profile> = PROFILES.iter().filter(is_wanted).collect();
     if chosen.is_empty() {
-        let names: Vec<&str> = PROFILES.iter().map(|it| it.name).collect();
-        bail!("no such profile; there are {}", names.join(", "));
+        let names: Vec<&str> = PROFILES.iter().map(|candidate| candidate.name).collect();
+        bail!("no profile matches; available profiles: {}", names.join(", "));
     }
-    let build = match &wanted.programs {
+    let build = match &options.programs {
         Some(folder) => Build::copy(folder)?,
         None => {
             let arguments: Vec<_> = chosen.iter().flat_map(|profile| profile.words).collect();
@@ -99,29 +100,29 @@ pub fn run(wanted: &Wanted) -> Result<()> {
         under_way: BTreeSet::new(),
         bad: 0,
     });
-    let until = Instant::now() + Duration::from_secs(60 * wanted.minutes);
+    let until = Instant::now() + Duration::from_secs(60 * options.minutes);
     std::thread::scope(|scope| {
-        let job = || work(wanted, &build, &chosen, &shared, until);
-        let jobs: Vec<_> = (0..wanted.jobs.max(1)).map(|_| scope.spawn(job)).collect();
+        let job = || work(options, &build, &chosen, &shared, until);
+        let jobs: Vec<_> = (0..options.jobs.max(1)).map(|_| scope.spawn(job)).collect();
         let mut ended = jobs.into_iter().map(|job| job.join());
-        ended.try_for_each(|it| it.unwrap_or_else(|_| bail!("a job panicked")))
+        ended.try_for_each(|result| result.unwrap_or_else(|_| bail!("a job panicked")))
     })?;
-    let bad = shared
+    let failed = shared
         .into_inner()
         .unwrap_or_else(PoisonError::into_inner)
         .bad;
-    // Also what somebody added by hand, as of a run that was not begun from here.
+    // Regenerate the pages, including any runs that were added to the record manually.
     Record::read()?.write()?;
-    std::fs::remove_dir_all(&build.programs).context("remove the copied programs")?;
+    std::fs::remove_dir_all(&build.programs).context("could not remove the copied binaries")?;
     ensure!(
-        bad == 0,
-        "{bad} runs were not good: see docs/proof/campaigns.md"
+        failed == 0,
+        "{failed} runs failed: see docs/proof/campaigns.md"
     );
     Ok(())
 }
 
 fn work(
-    wanted: &Wanted,
+    options: &Wanted,
     build: &Build,
     chosen: &[&'static Profile],
     shared: &Mutex<Shared>,
@@ -133,20 +134,20 @@ fn work(
             let mut shared = lock();
             let free = chosen
                 .iter()
-                .filter(|it| !shared.under_way.contains(it.name));
-            let Some(next) = free.min_by_key(|it| shared.record.of(it.name).0) else {
+                .filter(|candidate| !shared.under_way.contains(candidate.name));
+            let Some(next) = free.min_by_key(|candidate| shared.record.of(candidate.name).0) else {
                 return Ok(());
             };
             let seed = shared.record.of(next.name).1 + 1;
             shared.under_way.insert(next.name);
             (*next, seed)
         };
-        let run = one(wanted, build, profile, seed)?;
+        let run = one(options, build, profile, seed)?;
         let is_good = run["good"] == true;
         println!(
             "{}, seed {seed}: {}; {} faults, {} rows, {} missing, {}",
             profile.name,
-            if is_good { "good" } else { "NOT GOOD" },
+            if is_good { "good" } else { "FAILED" },
             run["faults"],
             run["rows"],
             run["missing"],
@@ -157,7 +158,7 @@ fn work(
                 folder(profile, seed).join("report.html"),
                 repository().join(SHOWN_AT),
             )
-            .context("keep a run's page")?;
+            .context("could not copy the example report")?;
         }
         let mut shared = lock();
         shared.under_way.remove(profile.name);
@@ -167,37 +168,37 @@ fn work(
     Ok(())
 }
 
-/// Where a run leaves its histories.
+/// The output directory of a run.
 fn folder(profile: &Profile, seed: u64) -> PathBuf {
     target_folder().join(format!("chaos/campaign/{}-{seed}", profile.name))
 }
 
-/// One run in a folder of its own; its line for the record.
-fn one(wanted: &Wanted, build: &Build, profile: &Profile, seed: u64) -> Result<Value> {
+/// Performs one run and returns its entry for the record.
+fn one(options: &Wanted, build: &Build, profile: &Profile, seed: u64) -> Result<Value> {
     let folder = folder(profile, seed);
-    std::fs::create_dir_all(&folder).context("make the run's folder")?;
-    let seconds = 60 * wanted.each;
+    std::fs::create_dir_all(&folder).context("could not create the run's directory")?;
+    let seconds = 60 * options.each;
     let program = build.programs.join(TOOL);
     let mut command: Command = root::command(&program.to_string_lossy());
     root::use_memory(&mut command);
     command
         .args(["--seed", &seed.to_string()])
         .args(["--seconds", &seconds.to_string()])
-        .args(["--pause-ms", &wanted.pause_ms.to_string()])
+        .args(["--pause-ms", &options.pause_ms.to_string()])
         .args(profile.words)
         .arg("--folder")
         .arg(&folder);
-    let log = std::fs::File::create(folder.join("said.txt")).context("make the run's log")?;
+    let log = std::fs::File::create(folder.join("output.log")).context("could not create the run's log file")?;
     command
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
         .current_dir(repository());
-    let ended = command.status().context("start cluster-jepsen")?;
+    let ended = command.status().context("could not start cluster-jepsen")?;
     Ok(line(build, profile, seed, &folder, ended.success()))
 }
 
-/// What is kept of a run; of one whose harness failed, its last words.
+/// Builds a run's entry for the record, with the reason if the run failed.
 fn line(build: &Build, profile: &Profile, seed: u64, folder: &Path, has_passed: bool) -> Value {
     let text = std::fs::read_to_string(folder.join("run.json")).unwrap_or_default();
     let run: Value = serde_json::from_str(&text).unwrap_or_default();
@@ -215,24 +216,24 @@ fn line(build: &Build, profile: &Profile, seed: u64, folder: &Path, has_passed: 
         if !has_passed {
             line.insert(
                 "why".to_owned(),
-                last_words(&folder.join("said.txt")).into(),
+                last_words(&folder.join("output.log")).into(),
             );
         }
     }
     line
 }
 
-/// Violations, or the last line.
+/// Returns the first violations in a log, or else its last line.
 fn last_words(log: &PathBuf) -> String {
-    let said = std::fs::read_to_string(log).unwrap_or_default();
+    let output = std::fs::read_to_string(log).unwrap_or_default();
     let is_finding = |line: &&str| {
-        ["VIOLAT", "TOO LITTLE", "harness failure"]
+        ["VIOLAT", "INSUFFICIENT COVERAGE", "harness failure"]
             .iter()
-            .any(|word| line.contains(word))
+            .any(|marker| line.contains(marker))
     };
-    let found: Vec<&str> = said.lines().filter(is_finding).take(3).collect();
+    let found: Vec<&str> = output.lines().filter(is_finding).take(3).collect();
     let text = match found.is_empty() {
-        true => said.lines().last().unwrap_or_default().to_owned(),
+        true => output.lines().last().unwrap_or_default().to_owned(),
         false => found.join("; "),
     };
     text.chars().take(400).collect()
@@ -241,16 +242,16 @@ fn last_words(log: &PathBuf) -> String {
 impl Build {
     fn copy(from: &Path) -> Result<Self> {
         let programs = target_folder().join(format!("chaos/programs-{}", std::process::id()));
-        std::fs::create_dir_all(&programs).context("make the folder of programs")?;
+        std::fs::create_dir_all(&programs).context("could not create the directory for the binaries")?;
         for name in tools::PROGRAMS.iter().chain([&TOOL]) {
             std::fs::copy(from.join(name), programs.join(name))
-                .with_context(|| format!("copy {name}"))?;
+                .with_context(|| format!("could not copy {name}"))?;
         }
-        let mut ask = Command::new("git");
-        ask.args(["describe", "--always", "--dirty"])
+        let mut describe = Command::new("git");
+        describe.args(["describe", "--always", "--dirty"])
             .current_dir(repository());
-        let answer = ask.output().map(|it| it.stdout).unwrap_or_default();
-        let commit = String::from_utf8_lossy(&answer).trim().to_owned();
+        let stdout = describe.output().map(|output| output.stdout).unwrap_or_default();
+        let commit = String::from_utf8_lossy(&stdout).trim().to_owned();
         Ok(Self { programs, commit })
     }
 }

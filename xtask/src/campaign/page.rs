@@ -1,34 +1,34 @@
-//! All runs on one page that needs no network: whether anything was lost, how long each fault kept clients from
-//! writing, what was tried, and how to repeat every run.
+//! Renders all recorded runs as a self-contained HTML page: data loss, outages per fault, profiles
+//! and the command of each run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use serde_json::Value;
 
-/// The look of a run's own page.
+/// The style sheet shared with the report of a single run.
 const STYLE: &str = include_str!("../../../jepsen/src/page/page.css");
-/// Units of the picture of outages.
+/// Dimensions of the outage chart, in SVG units.
 const WIDTH: f64 = 1060.0;
 const LEFT: f64 = 190.0;
 const LINE: f64 = 17.0;
-/// Seconds that have a line of their own. The scale is logarithmic: half a second and half a minute both matter.
+/// Grid lines of the logarithmic time axis, in seconds.
 const MARKS: [f64; 7] = [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0];
 
-/// The page.
+/// Renders the page.
 pub fn html(runs: &[Value]) -> String {
     let all = Sums::of(runs);
-    let (word, class) = match all.lost + all.overlap {
-        0 => ("Nothing that was promised was lost", "good"),
-        _ => ("A promise was broken", "bad"),
+    let (label, class) = match all.lost + all.overlap {
+        0 => ("No guarantee was violated", "good"),
+        _ => ("A guarantee was violated", "bad"),
     };
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <title>Campaigns: {word}</title>\n<style>\n{STYLE}</style></head><body>\n\
-         <h1 class=\"{class}\">{word}</h1>\n<p>{all}</p>\n\
-         <h2>How long nobody could write</h2>\n{outages}\n\
-         <h2>What was tried</h2>\n{profiles}\n<h2>Every run</h2>\n{every}\n\
+         <title>Campaigns: {label}</title>\n<style>\n{STYLE}</style></head><body>\n\
+         <h1 class=\"{class}\">{label}</h1>\n<p>{all}</p>\n\
+         <h2>Write outages</h2>\n{outages}\n\
+         <h2>Profiles</h2>\n{profiles}\n<h2>All runs</h2>\n{every}\n\
          <h2>Versions</h2>\n{versions}\n</body></html>\n",
         outages = outages(runs),
         profiles = profiles(runs),
@@ -37,7 +37,7 @@ pub fn html(runs: &[Value]) -> String {
     )
 }
 
-/// Rows are promised to outlive failovers, unless commits wait for nobody.
+/// Whether the run's mode guarantees that acknowledged rows survive a failover.
 fn is_promised(run: &Value) -> bool {
     !text(run, "repeat").contains("--mode async")
 }
@@ -49,11 +49,11 @@ struct Sums {
     kinds: usize,
     changes: u64,
     rows: u64,
-    /// Rows missing that were promised.
+    /// Rows lost in `sync` and `strict` mode.
     lost: u64,
     /// Milliseconds with two primaries.
     overlap: u64,
-    /// Rows missing in `async`.
+    /// Rows lost in `async` mode.
     estimated: u64,
     bad: usize,
 }
@@ -61,8 +61,8 @@ struct Sums {
 impl Sums {
     fn of(runs: &[Value]) -> Self {
         let sum = |key: &str| runs.iter().map(|run| number(run, key)).sum::<u64>();
-        let missing = |promised: bool| {
-            let some = runs.iter().filter(|run| is_promised(run) == promised);
+        let missing = |lossless: bool| {
+            let some = runs.iter().filter(|run| is_promised(run) == lossless);
             some.map(|run| number(run, "missing")).sum::<u64>()
         };
         let kinds: BTreeSet<&str> = runs.iter().flat_map(|run| words(run, "kinds")).collect();
@@ -85,9 +85,10 @@ impl std::fmt::Display for Sums {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{} runs, {:.1} hours of faults · {} faults of {} kinds · {} changes of the primary · {} acknowledged \
-             rows · {} missing in sync and strict · {} ms with two primaries · {} missing in async, which promises an \
-             estimate of the loss and no more · {} runs were not good, for reasons told below",
+            "{} runs, {:.1} hours of faults · {} faults of {} kinds · {} primary changes · \
+             {} acknowledged rows · {} missing in sync and strict · {} ms with two primaries \
+             · {} missing in async, which only estimates the loss · {} runs failed (see \
+             below)",
             self.runs,
             self.hours,
             self.faults,
@@ -102,7 +103,7 @@ impl std::fmt::Display for Sums {
     }
 }
 
-/// For each kind of fault a dot for each time, and a line at the median.
+/// Draws one row per kind of fault, with a dot for each outage and a bar at the median.
 fn outages(runs: &[Value]) -> String {
     let mut kinds: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     for (kind, times) in runs
@@ -120,14 +121,14 @@ fn outages(runs: &[Value]) -> String {
     }
     kinds.sort_by(|(_, one), (_, other)| median(other).total_cmp(&median(one)));
     let height = LINE * (kinds.len() + 1) as f64 + 8.0;
-    let mut drawn = format!(
-        "<div class=\"wide\"><svg viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"Times without a write \
-         after each fault\">\n"
+    let mut markup = format!(
+        "<div class=\"wide\"><svg viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" \
+         aria-label=\"Write outage after each fault\">\n"
     );
     for mark in MARKS {
         let x = place(mark);
         let _ = writeln!(
-            drawn,
+            markup,
             "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"0\" y2=\"{:.0}\"/>\
              <text class=\"dim\" x=\"{x:.1}\" y=\"{:.0}\">{mark} s</text>",
             height - LINE,
@@ -137,39 +138,38 @@ fn outages(runs: &[Value]) -> String {
     for (line, (kind, times)) in kinds.iter().enumerate() {
         let y = LINE * (line as f64 + 0.7);
         let _ = write!(
-            drawn,
+            markup,
             "<text x=\"0\" y=\"{y:.0}\">{kind}</text><text class=\"dim\" x=\"{:.0}\" y=\"{y:.0}\">{} times</text>",
             LEFT - 52.0,
             times.len()
         );
         for seconds in times {
             let _ = write!(
-                drawn,
+                markup,
                 "<circle class=\"even\" opacity=\".35\" r=\"3\" cx=\"{:.1}\" cy=\"{:.1}\"><title>{seconds} s</title></circle>",
                 place(*seconds),
                 y - 4.0
             );
         }
         let _ = writeln!(
-            drawn,
+            markup,
             "<rect class=\"fault\" x=\"{:.1}\" y=\"{:.1}\" width=\"2.5\" height=\"13\"/>",
             place(median(times)) - 1.2,
             y - 10.5
         );
     }
-    drawn
-        + "</svg></div>\n<p>A dot is a fault: the longest time without an acknowledged write between it and the next \
-           one. The bar is the median. The slowest kinds come first.</p>"
+    markup
+        + "</svg></div>\n<p>Each dot is the longest write outage between one fault and the next. The bar \
+           is the median. Faults with the longest outages come first.</p>"
 }
 
-/// Left of the first mark is less than that.
+/// Maps a duration to its x coordinate, clamped to the axis.
 fn place(seconds: f64) -> f64 {
     let [first, .., last] = MARKS;
     let part = (seconds.clamp(first, last) / first).ln() / (last / first).ln();
     LEFT + 12.0 + (WIDTH - LEFT - 50.0) * part
 }
 
-/// The middle of sorted numbers.
 fn median(sorted: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
@@ -179,7 +179,7 @@ fn profiles(runs: &[Value]) -> String {
     for run in runs {
         profiles.entry(text(run, "profile")).or_default().push(run);
     }
-    let mut rows = "<tr><th>profile</th><th>runs</th><th>minutes</th><th>faults</th><th>changes of the primary</th>\
+    let mut rows = "<tr><th>profile</th><th>runs</th><th>minutes</th><th>faults</th><th>primary changes</th>\
                     <th>rows</th><th>missing</th><th>two primaries</th><th></th></tr>\n"
         .to_owned();
     for (name, runs) in profiles {
@@ -187,7 +187,7 @@ fn profiles(runs: &[Value]) -> String {
         let bad = runs.iter().filter(|run| run["good"] != true).count();
         let verdict = match bad {
             0 => "<td class=\"good\">good</td>".to_owned(),
-            bad => format!("<td class=\"bad\">{bad} not good</td>"),
+            bad => format!("<td class=\"bad\">{bad} failed</td>"),
         };
         let _ = writeln!(
             rows,
@@ -205,35 +205,35 @@ fn profiles(runs: &[Value]) -> String {
     format!("<div class=\"wide\"><table>{rows}</table></div>")
 }
 
-/// Those that were not good first, with what was wrong.
+/// Lists all runs, with failed runs and their reasons first.
 fn every(runs: &[Value]) -> String {
     let mut sorted: Vec<&Value> = runs.iter().collect();
     sorted.sort_by_key(|run| run["good"] == true);
     let line = |run: &&Value| {
-        let why = escaped(&text(run, "why"));
-        let (word, class) = match run["good"] == true {
+        let reason = escaped(&text(run, "why"));
+        let (label, class) = match run["good"] == true {
             true => ("good", "good"),
-            false => ("not good", "bad"),
+            false => ("failed", "bad"),
         };
         format!(
-            "<tr><td class=\"{class}\">{word}</td><td>{}</td><td><code>{}</code> {why}</td></tr>\n",
+            "<tr><td class=\"{class}\">{label}</td><td>{}</td><td><code>{}</code> {reason}</td></tr>\n",
             escaped(&text(run, "commit")),
             escaped(&text(run, "repeat"))
         )
     };
     let rows: String = sorted.iter().map(line).collect();
     format!(
-        "<details><summary>{} commands, with the commit each was tried on</summary><table>{rows}</table></details>\n\
-         <p>What the runs that were not good led to is told in findings.md, beside this page.</p>",
+        "<details><summary>{} commands, with the tested commits</summary><table>{rows}</table></details>\n\
+         <p>Failed runs are analyzed in findings.md, in the same directory as this page.</p>",
         sorted.len()
     )
 }
 
 fn versions(runs: &[Value]) -> String {
-    let told = runs.iter().filter_map(|run| run["versions"].as_object());
-    let told = told.flatten().filter_map(|(_, version)| version.as_str());
-    let told: BTreeSet<&str> = told.collect();
-    let lines = told
+    let names = runs.iter().filter_map(|run| run["versions"].as_object());
+    let names = names.flatten().filter_map(|(_, version)| version.as_str());
+    let names: BTreeSet<&str> = names.collect();
+    let lines = names
         .iter()
         .map(|version| format!("<li>{}</li>", escaped(version)));
     format!("<ul>{}</ul>", lines.collect::<String>())
@@ -252,7 +252,7 @@ fn words<'a>(run: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
     all.filter_map(Value::as_str)
 }
 
-/// Text that is no markup.
+/// Escapes text for HTML.
 fn escaped(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
     text.replace('>', "&gt;").replace('"', "&quot;")

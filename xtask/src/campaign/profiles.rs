@@ -1,33 +1,33 @@
-//! What campaigns try: each a cluster, what its clients do, and what is done to it.
+//! The profiles of a campaign: combinations of cluster, workload and faults.
 
-/// Arguments of `cargo xtask chaos` under a name.
+/// A named set of arguments for `cargo xtask chaos`.
 #[derive(Debug)]
 pub struct Profile {
-    /// Its name.
+    /// The profile's name.
     pub name: &'static str,
-    /// Members, witnesses included.
+    /// The number of members, including witnesses.
     pub members: u8,
-    /// Everything but seed, length and pace.
+    /// All arguments except the seed, duration and pause.
     pub words: &'static [&'static str],
 }
 
-const fn three(name: &'static str, words: &'static [&'static str]) -> Profile {
+const fn three(name: &'static str, arguments: &'static [&'static str]) -> Profile {
     Profile {
         name,
         members: 3,
-        words,
+        words: arguments,
     }
 }
 
-const fn five(name: &'static str, words: &'static [&'static str]) -> Profile {
+const fn five(name: &'static str, arguments: &'static [&'static str]) -> Profile {
     Profile {
         name,
         members: 5,
-        words,
+        words: arguments,
     }
 }
 
-/// All of them. Mode `sync` and preset `lan` where nothing else is said.
+/// All profiles. The defaults are mode `sync` and preset `lan`.
 pub const PROFILES: &[Profile] = &[
     three("members", &["--menu", "members", "--router"]),
     three("cuts", &["--menu", "cuts"]),
@@ -58,7 +58,7 @@ pub const PROFILES: &[Profile] = &[
         "witness",
         &["--members", "2", "--witnesses", "1", "--menu", "members"],
     ),
-    // By itself, with `--only soak --each 120`: what a daemon holds after two hours of failovers.
+    // Run with `--only soak --each 120` to measure resource usage after two hours of failovers.
     three("soak", &["--menu", "all", "--k", "1"]),
     five("five", &["--members", "5", "--k", "2", "--menu", "all"]),
     five(

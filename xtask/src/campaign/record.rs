@@ -1,4 +1,4 @@
-//! What all campaigns showed so far: a line for each run, kept with the source, and the page made of them.
+//! The record of all campaign runs, kept in the repository, and the pages generated from it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,24 +11,24 @@ use super::page;
 use super::profiles::PROFILES;
 use crate::run::repository;
 
-/// A line for each run.
+/// One JSON object per run.
 const RECORD: &str = "docs/proof/campaigns.jsonl";
-/// Made of them, for whoever reads the source.
+/// The generated Markdown summary.
 const PAGE: &str = "docs/proof/campaigns.md";
-/// The same with pictures, for a browser.
+/// The generated HTML summary, with charts.
 const HTML: &str = "docs/proof/campaigns.html";
 
-/// The runs on record, oldest first.
+/// The recorded runs, oldest first.
 #[derive(Debug, Default)]
 pub struct Record {
     runs: Vec<Value>,
 }
 
 impl Record {
-    /// As it is kept.
+    /// Reads the record.
     ///
     /// # Errors
-    /// A line is no run.
+    /// A line is not valid JSON.
     pub fn read() -> Result<Self> {
         let text = std::fs::read_to_string(repository().join(RECORD)).unwrap_or_default();
         let runs: Result<Vec<Value>, _> = text.lines().map(serde_json::from_str).collect();
@@ -36,20 +36,21 @@ impl Record {
         Ok(Self { runs })
     }
 
-    /// Adds a run to what is on record by now, also of campaigns beside this one, and writes record and page.
+    /// Rereads the record to include concurrent campaigns, adds a run, and writes the record and
+    /// pages.
     ///
     /// # Errors
-    /// They cannot be written.
+    /// A file cannot be read or written.
     pub fn add(&mut self, run: Value) -> Result<()> {
         *self = Self::read()?;
         self.runs.push(run);
         self.write()
     }
 
-    /// Writes record and page.
+    /// Writes the record and the pages.
     ///
     /// # Errors
-    /// They cannot be written.
+    /// A file cannot be written.
     pub fn write(&self) -> Result<()> {
         let lines: Vec<String> = self.runs.iter().map(Value::to_string).collect();
         write(RECORD, &(lines.join("\n") + "\n"))?;
@@ -57,7 +58,7 @@ impl Record {
         write(HTML, &page::html(&self.runs))
     }
 
-    /// Seconds of a profile so far, and the newest seed it had.
+    /// Returns a profile's total run time in seconds and its highest seed.
     pub fn of(&self, profile: &str) -> (u64, u64) {
         let runs = self.runs.iter().filter(|run| run["profile"] == profile);
         let number = |run: &Value, key: &str| run[key].as_u64().unwrap_or_default();
@@ -71,16 +72,16 @@ impl Record {
 
     fn page(&self) -> String {
         let mut text = String::from(
-            "# Campaigns\n\nWhole clusters, real faults, real clients: what `cargo xtask campaign` has shown so far. It \
-             goes on where it\nstopped, with the profile that had least, and a seed that was not yet; every run is a line \
-             of\n[campaigns.jsonl](campaigns.jsonl). `cargo xtask campaign --only NAME` tries one profile, and the command \
-             of a run,\nwhich its report ends with, repeats it. What is done and what is asked: \
-             [jepsen/README.md](../../jepsen/README.md).\nWith pictures: campaigns.html, beside this file, and one run \
-             in full: one-run.html. Both need no network.\n",
+            "# Campaigns\n\n\
+             This page summarizes the runs of `cargo xtask campaign`, which injects faults into real clusters under load.\n\
+             Each run uses the profile with the least run time so far and a new seed, and adds a line to\n\
+             [campaigns.jsonl](campaigns.jsonl). `cargo xtask campaign --only NAME` runs one profile. Each run's report ends\n\
+             with the command that reproduces it. For the faults and checks, see [jepsen/README.md](../../jepsen/README.md).\n\
+             campaigns.html shows these results with charts, and one-run.html shows one run in full. Both work offline.\n",
         );
         for members in [3, 5] {
-            let names = PROFILES.iter().filter(|it| it.members == members);
-            let names: Vec<&str> = names.map(|it| it.name).collect();
+            let names = PROFILES.iter().filter(|profile| profile.members == members);
+            let names: Vec<&str> = names.map(|profile| profile.name).collect();
             text += &self.table(members, &names);
         }
         text += &self.coverage();
@@ -90,8 +91,8 @@ impl Record {
 
     fn table(&self, members: u8, names: &[&str]) -> String {
         let mut text = format!(
-            "\n## {members} members\n\n| profile | runs | minutes | faults | changes of the primary | acknowledged rows | \
-             missing | two primaries (ms) | longest time without a write (s) | |\n|---|---|---|---|---|---|---|---|---|---|\n"
+            "\n## {members} members\n\n| profile | runs | minutes | faults | primary changes | acknowledged rows | \
+             missing | two primaries (ms) | longest write outage (s) | result |\n|---|---|---|---|---|---|---|---|---|---|\n"
         );
         let mut all = Sums::default();
         for name in names {
@@ -106,48 +107,49 @@ impl Record {
         text
     }
 
-    /// In how many runs each kind of fault took place.
+    /// Lists each kind of fault with the number of runs in which it occurred.
     fn coverage(&self) -> String {
         let mut kinds: BTreeMap<&str, u32> = BTreeMap::new();
         let all = self.runs.iter().flat_map(|run| run["kinds"].as_array());
         for kind in all.flatten().filter_map(Value::as_str) {
             *kinds.entry(kind).or_default() += 1;
         }
-        let told: Vec<String> = kinds
+        let items: Vec<String> = kinds
             .iter()
             .map(|(kind, runs)| format!("{kind} {runs}"))
             .collect();
         format!(
-            "\n## Faults that took place\n\n{} kinds, each with the number of runs it was seen to take place in: {}.\n",
+            "\n## Fault coverage\n\n{} kinds of fault, each with the number of runs in which \
+             it occurred: {}.\n",
             kinds.len(),
-            told.join(", ")
+            items.join(", ")
         )
     }
 
-    /// Runs that were not good, each with its command.
+    /// Lists the failed runs with their commands.
     fn bad(&self) -> String {
-        let bad: Vec<&Value> = self.runs.iter().filter(|it| it["good"] != true).collect();
+        let bad: Vec<&Value> = self.runs.iter().filter(|entry| entry["good"] != true).collect();
         if bad.is_empty() {
-            return "\nNo run was not good.\n".to_owned();
+            return "\nNo run failed.\n".to_owned();
         }
         let mut text = String::from(
-            "\n## Runs that were not good\n\nWhat was found: [findings.md](findings.md).\n\n",
+            "\n## Failed runs\n\nFor the analysis, see [findings.md](findings.md).\n\n",
         );
         for run in bad {
-            let word = |key: &str| run[key].as_str().unwrap_or_default().to_owned();
+            let field = |key: &str| run[key].as_str().unwrap_or_default().to_owned();
             let _ = writeln!(
                 text,
                 "* `{}`, on {}: {}",
-                word("repeat"),
-                word("commit"),
-                word("why")
+                field("repeat"),
+                field("commit"),
+                field("why")
             );
         }
         text
     }
 }
 
-/// Of several runs.
+/// Totals over several runs.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sums {
     runs: u64,
@@ -207,7 +209,7 @@ impl std::fmt::Display for Sums {
         let minutes = self.seconds / 60;
         let verdict = match self.bad {
             0 => "good".to_owned(),
-            bad => format!("**{bad} not good**"),
+            bad => format!("**{bad} failed**"),
         };
         write!(
             f,
@@ -218,8 +220,8 @@ impl std::fmt::Display for Sums {
 
 fn write(file: &str, text: &str) -> Result<()> {
     let path = repository().join(file);
-    std::fs::create_dir_all(path.parent().unwrap_or(Path::new("."))).context("docs/proof")?;
-    std::fs::write(path, text).with_context(|| format!("write {file}"))
+    std::fs::create_dir_all(path.parent().unwrap_or(Path::new("."))).context("could not create docs/proof")?;
+    std::fs::write(path, text).with_context(|| format!("could not write {file}"))
 }
 
 #[cfg(test)]
@@ -240,6 +242,6 @@ mod tests {
         assert_eq!(record.of("members"), (240, 9));
         let page = record.page();
         assert!(page.contains("| `members` | 2 | 4 |"), "{page}");
-        assert!(page.contains("**1 not good**") && page.contains("--seed 9`, on abc: set"));
+        assert!(page.contains("**1 failed**") && page.contains("--seed 9`, on abc: set"));
     }
 }

@@ -1,10 +1,10 @@
-//! The mistakes that other cluster managers shipped, or that a wrong reading of the design leads to, and the
-//! mutant that makes each here.
+//! Known bugs of other cluster managers and plausible misreadings of the design, with the mutants
+//! that reproduce them.
 
-/// A mistake, and the mutants that make it.
+/// Pairs of a bug and the mutants that reproduce it.
 pub const KNOWN: &[(&str, &[&str])] = &[
     (
-        "seal without waiting for the receiver",
+        "sealing without waiting for the WAL receiver to exit",
         &[
             "SealedWithReceiver",
             "ReceiverSurvivesDetach",
@@ -12,29 +12,29 @@ pub const KNOWN: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "report the received position only",
+        "reporting only the received LSN",
         &["EndNotProven", "LsnWithoutTimeline"],
     ),
     (
-        "skip the blocking check for one rule",
+        "skipping the blocking check for one synchronous quorum",
         &["OldRuleNotBlocked", "NewRuleNotBlocked"],
     ),
     (
-        "`synchronous_standby_names` empty at rest",
+        "`synchronous_standby_names` empty by default",
         &["EmptyAtRest"],
     ),
-    ("no slots", &["NamesWithoutSlots"]),
+    ("no replication slots", &["NamesWithoutSlots"]),
     ("static application names", &["NamesWithoutLife"]),
     (
         "lease counted from the time of the reply",
         &["CountedFromTheReply"],
     ),
     (
-        "the granter's timer begins at 0 with the process",
+        "the leader's lease timer starts at 0 when its process starts",
         &["RestartedLeaderCountsFromZero", "NewLeaderDoesNotWait"],
     ),
-    ("kill the postmaster only", &["PostmasterOnly"]),
-    ("no dead-man signal", &["NoDeathSignal", "GuardNeverKills"]),
+    ("killing only the postmaster", &["PostmasterOnly"]),
+    ("no parent-death signal", &["NoDeathSignal", "GuardNeverKills"]),
     ("timeline not allocated", &["TimelineNotChosen"]),
     (
         "activation barrier skipped",
@@ -49,34 +49,34 @@ pub const KNOWN: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "a member whose log went back rejoins by itself (`allow_log_reversion`)",
+        "a member whose Raft log was rolled back rejoins automatically (`allow_log_reversion`)",
         &["StorePutBackGoesOn"],
     ),
-    ("rewind without marker", &["RewindWithoutMarker"]),
-    ("archiver without epoch", &["ArchivesWithoutEpoch"]),
-    ("health paths from a cached role", &["ServesByRole"]),
-    ("degrade without Raft", &["DegradesAlone"]),
+    ("rewind without a marker file", &["RewindWithoutMarker"]),
+    ("archiving without an epoch", &["ArchivesWithoutEpoch"]),
+    ("health endpoints served from a cached role", &["ServesByRole"]),
+    ("degrading the synchronous quorum without Raft", &["DegradesAlone"]),
     ("`restart_after_crash` on", &["RestartsByItself"]),
-    ("joint rule missing", &["NoJointRule"]),
+    ("no joint quorum while the synchronous standbys change", &["NoJointRule"]),
     (
-        "sync name before provenance",
+        "standby counted as synchronous before its WAL history is verified",
         &["NameBeforeProvenance", "FollowsBeforeProof"],
     ),
-    ("Grant reused", &["GrantReused", "PromoteWithoutUsed"]),
-    ("Grant without incarnation", &["GrantWithoutIncarnation"]),
+    ("grant reused", &["GrantReused", "PromoteWithoutUsed"]),
+    ("grant without an incarnation", &["GrantWithoutIncarnation"]),
     ("seal report reused for a later epoch", &["ReportReused"]),
     (
-        "older rule applied again by a restarted daemon",
+        "older synchronous quorum reapplied by a restarted daemon",
         &["OlderRuleApplied"],
     ),
-    ("a proposal supersedes", &["ProposalSupersedes"]),
-    ("live rules dropped at the Grant", &["LiveDroppedAtGrant"]),
+    ("a merely proposed synchronous quorum supersedes the older ones", &["ProposalSupersedes"]),
+    ("live synchronous quorums dropped at the grant", &["LiveDroppedAtGrant"]),
     (
-        "lease shortened without the length before",
+        "lease shortened without honoring its previous length",
         &["ForgetsThePreviousLength", "ReadyForgetsALongerLease"],
     ),
     (
-        "a Grant taken as permission without a renewal",
+        "promotion on a grant without a lease renewal",
         &["PromotesWithoutARenewal"],
     ),
     (
@@ -96,8 +96,8 @@ mod tests {
         for (mistake, mutants) in KNOWN {
             assert!(!mutants.is_empty(), "{mistake}");
             for mutant in *mutants {
-                let is_there = ROWS.iter().any(|row| row.mutant == *mutant);
-                assert!(is_there, "{mistake}: there is no mutant {mutant}");
+                let exists = ROWS.iter().any(|row| row.mutant == *mutant);
+                assert!(exists, "{mistake}: there is no mutant {mutant}");
             }
         }
     }

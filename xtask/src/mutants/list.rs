@@ -1,5 +1,5 @@
-//! Which test must catch which mutant. What a mutant does wrong stands where it is made; here it is read
-//! from there, so that there is one list of each kind and no copy.
+//! Maps each mutant to the test that must catch it. The mutants' descriptions are read from the doc
+//! comments of their enums.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,21 +8,21 @@ use anyhow::{Context, Result};
 
 use crate::run::repository;
 
-/// Who makes the mistake.
+/// The component that contains a mutant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maker {
-    /// Daemon and guard themselves, built with the feature.
+    /// The daemon and guard, built with the `mutants` feature.
     Programs,
-    /// The simulation of whole clusters: seeded schedules.
+    /// The seeded cluster simulation.
     Schedules,
-    /// The exhaustive search of the lease.
+    /// The exhaustive search of the lease model.
     Lease,
-    /// The exhaustive search of the durability protocol.
+    /// The exhaustive search of the durability model.
     Durability,
 }
 
 impl Maker {
-    /// All of them.
+    /// All components.
     pub const ALL: [Maker; 4] = [
         Maker::Programs,
         Maker::Schedules,
@@ -30,7 +30,7 @@ impl Maker {
         Maker::Durability,
     ];
 
-    /// Where its mutants are listed, and the line the list begins with.
+    /// The file that defines the component's mutants, and the first line of their enum.
     fn place(self) -> (&'static str, &'static str) {
         match self {
             Maker::Programs => ("daemon/guard/src/mutants.rs", "pub enum Mutant {"),
@@ -40,7 +40,7 @@ impl Maker {
         }
     }
 
-    /// In a word, for the table.
+    /// The name used in reports.
     pub fn word(self) -> &'static str {
         match self {
             Maker::Programs => "programs",
@@ -50,26 +50,26 @@ impl Maker {
         }
     }
 
-    /// Its mutants, each with what it does wrong.
+    /// Returns the name and description of each of the component's mutants.
     ///
     /// # Errors
-    /// The list is not where it was.
+    /// The file or the enum was not found.
     pub fn mutants(self) -> Result<Vec<(String, String)>> {
         let (path, begin) = self.place();
         let text = fs::read_to_string(repository().join(path)).context(path)?;
         let (_, list) = text
             .split_once(begin)
-            .with_context(|| format!("{path}: no {begin}"))?;
-        let (mut found, mut said) = (Vec::new(), Vec::new());
+            .with_context(|| format!("could not find `{begin}` in {path}"))?;
+        let (mut found, mut description) = (Vec::new(), Vec::new());
         for line in list.lines().map(str::trim).take_while(|line| *line != "}") {
-            if let Some(words) = line.strip_prefix("///") {
-                said.push(words.trim());
+            if let Some(text_line) = line.strip_prefix("///") {
+                description.push(text_line.trim());
             } else if let Some(name) = line.strip_suffix(',') {
-                found.push((name.to_owned(), said.join(" ")));
-                said.clear();
+                found.push((name.to_owned(), description.join(" ")));
+                description.clear();
             }
         }
-        // What is as it should be is no mutant.
+        // Skip the variant that stands for correct behavior.
         found.retain(|(name, _)| name != "None" && name != "Nothing");
         Ok(found)
     }
@@ -78,20 +78,22 @@ impl Maker {
 /// One mutant and the cheapest test that catches it.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
-    /// Its name in its list.
+    /// The name of the enum variant.
     pub mutant: &'static str,
-    /// Whose.
+    /// The component that contains the mutant.
     pub maker: Maker,
-    /// The test's target.
+    /// The cargo test target.
     pub target: &'static str,
-    /// The test's name; it must fail for a mutant of the programs, and find one of the others.
+    /// The test's name. It must fail for a mutant in the binaries. For other mutants it must pass
+    /// and report the catch.
     pub test: &'static str,
-    /// What it must say then, one of these: another failure is none.
+    /// Alternatives separated by `|`, one of which must appear in the test's output. Any other
+    /// failure does not count as a catch.
     pub says: &'static str,
 }
 
 impl Row {
-    /// Where what its test said is kept.
+    /// The path of the test's log.
     pub fn log(&self, logs: &Path) -> PathBuf {
         logs.join(format!("{:?}-{}.log", self.maker, self.mutant))
     }
@@ -101,14 +103,14 @@ const fn programs(
     mutant: &'static str,
     target: &'static str,
     test: &'static str,
-    says: &'static str,
+    expected: &'static str,
 ) -> Row {
     Row {
         mutant,
         maker: Maker::Programs,
         target,
         test,
-        says,
+        says: expected,
     }
 }
 
@@ -137,7 +139,7 @@ const fn durability(mutant: &'static str) -> Row {
     }
 }
 
-/// Cheapest first.
+/// All mutants, cheapest test first.
 pub const ROWS: &[Row] = &[
     schedules(
         "GuardNeverKills",
@@ -274,7 +276,7 @@ pub const ROWS: &[Row] = &[
         "RenewsWithoutQuorum",
         "raft_group",
         "a_leader_without_a_quorum_refuses_renewals_and_writes",
-        "Ok(RenewAnswer",
+        "Ok(LeaseRenewal",
     ),
     programs(
         "ReadyWithoutAnEntry",
@@ -292,20 +294,20 @@ pub const ROWS: &[Row] = &[
         "VotesWithoutSync",
         "raft_store",
         "a_power_cut_at_any_moment_loses_nothing_that_was_answered",
-        // By the next daemon or by the test, whichever finds it first.
+        // Either the restarted daemon or the test may detect the loss first.
         "cut 0|was rolled back",
     ),
     programs(
         "PromisesWithoutSync",
         "member_record",
         "a_power_cut_takes_back_no_promise",
-        "a promise is lost with the power",
+        "the power cut lost an acknowledged change",
     ),
     programs(
         "PostmasterOnly",
         "fencing",
         "a_crashed_postmaster_leaves_no_computing_orphan_without_a_cgroup",
-        "it did not wait for the deadline",
+        "the guard must not wait for the deadline",
     ),
     programs(
         "NoDeathSignal",
@@ -329,7 +331,7 @@ pub const ROWS: &[Row] = &[
         "RestartsByItself",
         "postgres",
         "server::a_server_that_lost_a_process_ends_and_stays_ended",
-        "it has started anew by itself",
+        "the server restarted by itself",
     ),
     programs(
         "TimelineNotChosen",
@@ -353,7 +355,7 @@ pub const ROWS: &[Row] = &[
         "EndNotProven",
         "postgres",
         "held_replay::a_delayed_standby_that_crashed_tells_from_its_files_what_it_had_before",
-        "it is no standby|waited for it waits for the delay",
+        "no standby is running|waited for delayed replay",
     ),
     programs(
         "ArchivesWithoutEpoch",
@@ -371,7 +373,7 @@ pub const ROWS: &[Row] = &[
         "DegradesAlone",
         "scenarios",
         "durability_standbys::primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded",
-        "the primary helped itself",
+        "the primary degraded its sync quorum",
     ),
     programs(
         "FollowsBeforeProof",
@@ -387,17 +389,17 @@ mod tests {
 
     #[test]
     fn every_mutant_says_what_is_wrong_and_has_a_test() {
-        for maker in Maker::ALL {
-            let mutants = maker.mutants().expect("its list");
-            assert!(mutants.len() > 8, "{maker:?}: {mutants:?}");
-            for (name, said) in &mutants {
-                assert!(!said.is_empty(), "{name} does not say what it does wrong");
-                let is_it = |row: &&Row| row.maker == maker && row.mutant == name;
-                assert!(ROWS.iter().any(|row| is_it(&row)), "no test for {name}");
+        for component in Maker::ALL {
+            let mutants = component.mutants().expect("the mutant enum is readable");
+            assert!(mutants.len() > 8, "{component:?}: {mutants:?}");
+            for (name, description) in &mutants {
+                assert!(!description.is_empty(), "{name} has no doc comment");
+                let is_match = |row: &&Row| row.maker == component && row.mutant == name;
+                assert!(ROWS.iter().any(|row| is_match(&row)), "no test for {name}");
             }
-            for row in ROWS.iter().filter(|row| row.maker == maker) {
-                let is_there = mutants.iter().any(|(name, _)| name == row.mutant);
-                assert!(is_there, "{} is in no list", row.mutant);
+            for row in ROWS.iter().filter(|row| row.maker == component) {
+                let exists = mutants.iter().any(|(name, _)| name == row.mutant);
+                assert!(exists, "{} is not a variant of the mutant enum", row.mutant);
             }
         }
     }

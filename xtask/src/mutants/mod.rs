@@ -1,7 +1,7 @@
-//! The campaign over all mutants: each rule of safety is switched off by itself, and a test must notice.
+//! Mutation testing: disables each safety rule in turn and checks that a test detects it.
 //!
-//! For a mutant of the programs the test must fail, with the words that belong to it, and pass again with
-//! the rule on: a test that fails anyway catches nothing.
+//! For a mutant in the binaries, the test must fail with the expected message and pass without the
+//! mutant. A test that always fails proves nothing.
 
 mod known;
 mod list;
@@ -19,26 +19,26 @@ use crate::{majors, root, targets};
 use list::{Maker, ROWS, Row};
 use report::{End, Line};
 
-/// What is asked for.
+/// Options of `cargo xtask mutants`.
 #[derive(clap::Args)]
 pub struct Wanted {
-    /// Only the mutants of this name; repeatable.
+    /// Run only the mutants with this name. Repeatable.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// The first schedule of the simulation.
+    /// Start the simulation at this seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Write docs/proof/mutants.md: the newest result of each mutant, also of earlier runs.
+    /// Write the latest result of each mutant, including earlier runs, to docs/proof/mutants.md.
     #[arg(long)]
     write: bool,
 }
 
-/// The feature that puts the switches into the programs.
+/// Cargo arguments that compile the mutants into the binaries.
 const FEATURE: &[&str] = &["--workspace", "--features", "clusterd/mutants"];
 
-/// Runs the campaign; fails when a mutant survives.
-pub fn campaign(wanted: &Wanted) -> ExitCode {
-    match run_all(wanted) {
+/// Runs the selected mutants, and fails unless all are killed.
+pub fn campaign(options: &Wanted) -> ExitCode {
+    match run_all(options) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -48,45 +48,46 @@ pub fn campaign(wanted: &Wanted) -> ExitCode {
     }
 }
 
-fn run_all(wanted: &Wanted) -> Result<bool> {
-    let only = &wanted.only;
-    let is_wanted = |row: &&Row| only.is_empty() || only.iter().any(|it| it == row.mutant);
+fn run_all(options: &Wanted) -> Result<bool> {
+    let only = &options.only;
+    let is_wanted = |row: &&Row| only.is_empty() || only.iter().any(|name| name == row.mutant);
     let rows: Vec<&Row> = ROWS.iter().filter(is_wanted).collect();
     if rows.is_empty() {
-        bail!("there is no such mutant; `cargo xtask mutants` runs all");
+        bail!("no mutant has that name; `cargo xtask mutants` runs all of them");
     }
     if rows.iter().any(|row| row.maker == Maker::Programs) {
         build_programs()?;
     }
     let logs = target_folder().join("mutants");
-    std::fs::create_dir_all(&logs).context("make the folder of logs")?;
+    std::fs::create_dir_all(&logs).context("could not create the log directory")?;
     let mut lines = Vec::new();
     for row in rows {
-        let line = try_one(row, wanted.seed, &logs)?;
+        let line = try_one(row, options.seed, &logs)?;
         println!("{line}");
         line.keep()?;
         lines.push(line);
     }
     let is_good = lines.iter().all(|line| line.end == End::Killed);
     println!("{}", report::summary(&lines));
-    if wanted.write {
+    if options.write {
         report::write(&logs)?;
     }
     Ok(is_good)
 }
 
-/// Tests of whole clusters start the programs from the folder they are built in. Cargo builds a package's
-/// programs with its tests; built by themselves they would have other features, and all be compiled again.
+/// Builds the binaries that the cluster tests start from the target directory. They are built
+/// through their packages' tests, because a separate build would use different features and
+/// recompile everything.
 fn build_programs() -> Result<()> {
     root::require()?;
     let mut build = cargo(&["test", "--no-run"]);
     build.args(FEATURE);
-    let of_programs = ROWS.iter().filter(|row| row.maker == Maker::Programs);
-    let mut wanted: BTreeSet<String> = of_programs.map(|row| row.target.to_owned()).collect();
+    let program_rows = ROWS.iter().filter(|row| row.maker == Maker::Programs);
+    let mut test_targets: BTreeSet<String> = program_rows.map(|row| row.target.to_owned()).collect();
     for package in ["clusterctl", "cluster-backup"] {
-        wanted.extend(targets::of(package)?.into_iter().take(1));
+        test_targets.extend(targets::of(package)?.into_iter().take(1));
     }
-    for target in wanted {
+    for target in test_targets {
         build.args(["--test", &target]);
     }
     run(build)
@@ -95,11 +96,11 @@ fn build_programs() -> Result<()> {
 fn try_one(row: &Row, seed: u64, logs: &Path) -> Result<Line> {
     let log = row.log(logs);
     let begun = Instant::now();
-    let (passed, said) = run_test(row, Some(seed), &log)?;
-    let found = said
+    let (passed, text) = run_test(row, Some(seed), &log)?;
+    let found = text
         .lines()
-        .find(|line| row.says.split('|').any(|it| line.contains(it)));
-    let end = match (row.maker, passed, found) {
+        .find(|line| row.says.split('|').any(|pattern| line.contains(pattern)));
+    let outcome = match (row.maker, passed, found) {
         (Maker::Programs, true, _) | (_, false, None) => End::Survived,
         (Maker::Programs, false, Some(_)) => without_it(row, &log)?,
         (_, true, Some(_)) => End::Killed,
@@ -107,20 +108,21 @@ fn try_one(row: &Row, seed: u64, logs: &Path) -> Result<Line> {
     };
     Ok(Line {
         row: *row,
-        end,
+        end: outcome,
         seed: found.and_then(report::seed_of),
         took: begun.elapsed(),
         log,
     })
 }
 
-/// Whether the same test passes with the rule on.
+/// Runs the test without the mutant, to confirm that the mutant caused the failure.
 fn without_it(row: &Row, log: &Path) -> Result<End> {
     let (passed, _) = run_test(row, None, &log.with_extension("control.log"))?;
     Ok(if passed { End::Killed } else { End::Unclear })
 }
 
-/// Runs the test, with the mutant if there is a seed; whether it passed, and all it said.
+/// Runs the test, with the mutant enabled if `seed` is set. Returns whether it passed, and its
+/// output.
 fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String)> {
     let mut command = cargo(&["test"]);
     match row.maker {
@@ -145,13 +147,13 @@ fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String
         root::run_tests_as_root(&mut command);
         only_one_major(&mut command);
     }
-    let answer = command.stdin(Stdio::null()).output();
-    let answer = answer.context("start cargo")?;
-    let said = [answer.stdout, answer.stderr].concat();
-    std::fs::write(log, &said).with_context(|| format!("write {}", log.display()))?;
-    let said = String::from_utf8_lossy(&said).into_owned();
-    // A test that was renamed would pass for ever.
-    if !said.contains("running 1 test") {
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.context("could not start cargo")?;
+    let text = [output.stdout, output.stderr].concat();
+    std::fs::write(log, &text).with_context(|| format!("could not write {}", log.display()))?;
+    let text = String::from_utf8_lossy(&text).into_owned();
+    // A renamed test would match nothing and always pass.
+    if !text.contains("running 1 test") {
         bail!(
             "{} has no test {}, or does not build: see {}",
             row.target,
@@ -159,10 +161,10 @@ fn run_test(row: &Row, seed: Option<u64>, log: &PathBuf) -> Result<(bool, String
             log.display()
         );
     }
-    Ok((answer.status.success(), said))
+    Ok((output.status.success(), text))
 }
 
-/// The rule is the same on every PostgreSQL: the distribution's is enough.
+/// Tests only the distribution's PostgreSQL, because the safety rules do not depend on the version.
 fn only_one_major(command: &mut Command) {
     let mut bins = majors::distribution_servers();
     bins.sort();

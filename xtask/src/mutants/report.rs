@@ -1,4 +1,4 @@
-//! What the campaign found: a line for each mutant, and the page in docs/proof.
+//! Reports the mutation test results on the console and in docs/proof.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,39 +10,39 @@ use super::known::KNOWN;
 use super::list::{Maker, ROWS, Row};
 use crate::run::repository;
 
-/// Where the table is written.
+/// The generated page.
 const PAGE: &str = "docs/proof/mutants.md";
 
-/// How it went with one mutant.
+/// The outcome of testing a mutant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Its test noticed it.
+    /// The test detected the mutant.
     Killed,
-    /// Nobody noticed: a hole in the tests, or another rule stands behind it.
+    /// The test did not detect the mutant: either coverage is missing or another rule masks it.
     Survived,
-    /// The test failed for another reason, or fails without the mutant too.
+    /// The test failed for another reason, or also fails without the mutant.
     Unclear,
 }
 
-/// One mutant's line.
+/// The result for one mutant.
 pub struct Line {
-    /// Which, and its test.
+    /// The mutant and its test.
     pub row: Row,
-    /// How it went.
+    /// The outcome.
     pub end: End,
-    /// The schedule that showed it, where there is chance in the test.
+    /// The seed that exposed the mutant, for randomized tests.
     pub seed: Option<u64>,
-    /// How long that took, the control included.
+    /// The elapsed time, including the control run.
     pub took: Duration,
-    /// What the test said.
+    /// The path of the test's log.
     pub log: PathBuf,
 }
 
 impl Line {
-    /// Beside its log, for the page.
+    /// Saves the result next to the log, for the generated page.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     pub fn keep(&self) -> Result<()> {
         let seed = self
             .seed
@@ -52,10 +52,10 @@ impl Line {
             self.end,
             self.took.as_secs_f64().ceil()
         );
-        std::fs::write(self.log.with_extension("result"), text).context("keep the result")
+        std::fs::write(self.log.with_extension("result"), text).context("could not save the mutant's result")
     }
 
-    /// What finds the same again.
+    /// The command that reproduces the result.
     fn again(&self) -> String {
         let seed = self
             .seed
@@ -64,37 +64,37 @@ impl Line {
     }
 }
 
-/// The test's name without its module: it is a sentence.
+/// The test's name without its module path.
 fn sentence(row: &Row) -> &'static str {
     row.test.rsplit("::").next().unwrap_or_default()
 }
 
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mutant, maker) = (self.row.mutant, self.row.maker.word());
+        let (mutant, component) = (self.row.mutant, self.row.maker.word());
         let seconds = self.took.as_secs_f64();
         write!(
             f,
-            "{:?} {mutant} ({maker}): {} {seconds:.1} s",
+            "{:?} {mutant} ({component}): {} {seconds:.1} s",
             self.end,
             sentence(&self.row)
         )?;
         match self.end {
-            End::Killed => write!(f, "; again: {}", self.again()),
+            End::Killed => write!(f, "; repeat: {}", self.again()),
             End::Survived | End::Unclear => write!(f, "; see {}", self.log.display()),
         }
     }
 }
 
-/// The number in "is caught by seed 12 of sync".
+/// Parses the seed from a line such as "X is caught by seed 12 of sync".
 pub fn seed_of(line: &str) -> Option<u64> {
     let (_, rest) = line.split_once(" by seed ")?;
     rest.split(' ').next()?.parse().ok()
 }
 
-/// The last line.
+/// Formats the totals.
 pub fn summary(lines: &[Line]) -> String {
-    let count = |end: End| lines.iter().filter(|line| line.end == end).count();
+    let count = |outcome: End| lines.iter().filter(|line| line.end == outcome).count();
     format!(
         "{} mutants killed, {} survived, {} unclear",
         count(End::Killed),
@@ -103,22 +103,23 @@ pub fn summary(lines: &[Line]) -> String {
     )
 }
 
-/// Writes the page from what is kept of each mutant's newest run.
+/// Writes the page from the latest saved result of each mutant.
 ///
 /// # Errors
-/// It cannot be written.
+/// A result is invalid, or the page cannot be written.
 pub fn write(logs: &Path) -> Result<()> {
     let mut text = String::from(
-        "# Mutants\n\nEach rule of safety switched off by itself, and the test that noticed. `cargo xtask mutants \
-         --write` runs all and writes\nthis page; it fails when one survives. `cargo xtask mutants --only NAME` tries \
-         one again, with `--seed N` from that\nschedule on. How it works: [testing.md](../testing.md). Seconds are \
-         of a busy machine, the control included.\n",
+        "# Mutants\n\n\
+         Each mutant disables one safety rule, and a test must detect it. `cargo xtask mutants --write` runs all mutants,\n\
+         writes this page, and fails if one survives. `cargo xtask mutants --only NAME` runs one mutant; add `--seed N` to\n\
+         start at that seed. See [testing.md](../internals/testing.md) for details. Times were measured on a busy machine\n\
+         and include the control run.\n",
     );
-    for maker in Maker::ALL {
-        text += &section(maker, logs)?;
+    for component in Maker::ALL {
+        text += &section(component, logs)?;
     }
-    text += "\n## Known mistakes\n\nWhat others shipped, or a wrong reading of the design leads to.\n\n\
-             | mistake | mutants |\n|---|---|\n";
+    text += "\n## Known bugs\n\nBugs of other cluster managers, and plausible misreadings of the \
+     design.\n\n| bug | mutants |\n|---|---|\n";
     for (mistake, mutants) in KNOWN {
         let names: Vec<String> = mutants.iter().map(|name| format!("`{name}`")).collect();
         text += &format!("| {mistake} | {} |\n", names.join(", "));
@@ -126,27 +127,28 @@ pub fn write(logs: &Path) -> Result<()> {
     std::fs::write(repository().join(PAGE), text).context(PAGE)
 }
 
-fn section(maker: Maker, logs: &Path) -> Result<String> {
-    let title = match maker {
-        Maker::Programs => "Rules of daemon and guard, in the programs themselves",
-        Maker::Schedules => "Rules of the core, in simulated clusters",
-        Maker::Lease => "The lease, every order of steps",
-        Maker::Durability => "The durability protocol, every order of steps",
+fn section(component: Maker, logs: &Path) -> Result<String> {
+    let title = match component {
+        Maker::Programs => "Daemon and guard binaries",
+        Maker::Schedules => "Core, in simulated clusters",
+        Maker::Lease => "Lease model, exhaustive search",
+        Maker::Durability => "Durability model, exhaustive search",
     };
     let mut text = format!(
-        "\n## {title}\n\n| mutant | what is wrong | | caught by | seed | seconds |\n|---|---|---|---|---|---|\n"
+        "\n## {title}\n\n| mutant | bug | result | caught by | seed | seconds \
+         |\n|---|---|---|---|---|---|\n"
     );
-    for (name, wrong) in maker.mutants()? {
-        let is_it = |row: &&Row| row.maker == maker && row.mutant == name;
-        let row = ROWS.iter().find(is_it);
+    for (name, description) in component.mutants()? {
+        let is_match = |row: &&Row| row.maker == component && row.mutant == name;
+        let row = ROWS.iter().find(is_match);
         let row = row.with_context(|| format!("no test for {name}"))?;
-        let kept = std::fs::read_to_string(row.log(logs).with_extension("result"));
-        let kept = kept.unwrap_or_else(|_| "not-run - -".to_owned());
-        let [end, seed, seconds] = kept.split(' ').collect::<Vec<_>>()[..] else {
-            bail!("what is kept of {name} cannot be read: {kept}");
+        let saved = std::fs::read_to_string(row.log(logs).with_extension("result"));
+        let saved = saved.unwrap_or_else(|_| "not-run - -".to_owned());
+        let [outcome, seed, seconds] = saved.split(' ').collect::<Vec<_>>()[..] else {
+            bail!("invalid saved result for {name}: {saved}");
         };
-        let (end, test) = (end.to_lowercase(), sentence(row));
-        text += &format!("| `{name}` | {wrong} | {end} | `{test}` | {seed} | {seconds} |\n");
+        let (outcome, test) = (outcome.to_lowercase(), sentence(row));
+        text += &format!("| `{name}` | {description} | {outcome} | `{test}` | {seed} | {seconds} |\n");
     }
     Ok(text)
 }
@@ -157,8 +159,8 @@ mod tests {
 
     #[test]
     fn the_schedule_is_read_from_what_the_simulation_says() {
-        let said = "DiskLies is caught by seed 17 of sync: S5: a write is lost";
-        assert_eq!(seed_of(said), Some(17));
+        let line = "DiskLies is caught by seed 17 of sync: S5: a write is lost";
+        assert_eq!(seed_of(line), Some(17));
         assert_eq!(seed_of("GrantReused is caught in 9 steps: not so: x"), None);
     }
 }

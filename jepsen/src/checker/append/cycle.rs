@@ -1,5 +1,7 @@
-//! Cycles: transactions of which each has to come before itself. Which kinds of edges a cycle needs says
-//! which anomaly it is (Adya 1999; names as Elle has them, with `-realtime` where it needs real time).
+//! Finds dependency cycles between transactions.
+//!
+//! The edge types in a cycle determine the anomaly (Adya 1999). Names follow Elle, with the suffix
+//! `-realtime` if the cycle needs a real-time edge.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -8,108 +10,109 @@ use petgraph::graph::DiGraph;
 
 use super::graph::{Because, Edge, Graph};
 
-/// A kind of cycle to look for: one edge of `begins`, and back over `goes_on`.
+/// A class of cycle: one edge of type `first`, then a path back over edges of the types in `rest`.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     begins: Because,
     goes_on: &'static [Because],
-    /// No two `Rw` next to each other.
+    /// Forbids two consecutive `Rw` edges.
     is_spaced: bool,
 }
 
-/// Cycles that only appends make.
+/// Cycles of write-write dependencies only.
 pub const G0: Shape = Shape {
     begins: Because::Ww,
     goes_on: &[Because::Ww],
     is_spaced: false,
 };
-/// Cycles of appends and of reads of them.
+/// Cycles of write-write and write-read dependencies.
 pub const G1C: Shape = Shape {
     begins: Because::Wr,
     goes_on: &[Because::Ww, Because::Wr],
     is_spaced: false,
 };
-/// Cycles with one read of something older.
+/// Cycles with exactly one anti-dependency.
 pub const G_SINGLE: Shape = Shape {
     begins: Because::Rw,
     goes_on: &[Because::Ww, Because::Wr],
     is_spaced: false,
 };
-/// Cycles with several reads of something older, never two in a row.
+/// Cycles with several anti-dependencies, none of them adjacent.
 pub const G_NONADJACENT: Shape = Shape {
     begins: Because::Rw,
     goes_on: &[Because::Ww, Because::Wr, Because::Rw],
     is_spaced: true,
 };
-/// Cycles with any number of reads of something older: write skew.
+/// Cycles with any number of anti-dependencies (write skew).
 pub const G2: Shape = Shape {
     begins: Because::Rw,
     goes_on: &[Because::Ww, Because::Wr, Because::Rw],
     is_spaced: false,
 };
 
-/// A cycle: nodes, each with the edge that leads on from it.
+/// The nodes of a cycle, each with its outgoing edge.
 pub type Cycle = Vec<(usize, Edge)>;
 
-/// What a search found: for each anomaly the shortest cycle, and whether all was looked at.
+/// The result of a cycle search.
 #[derive(Debug, Default)]
 pub struct Cycles {
-    /// By name.
+    /// The shortest cycle found for each anomaly name.
     pub found: BTreeMap<String, Cycle>,
-    /// The bound was not hit.
+    /// Whether the search finished within its step limit.
     pub is_complete: bool,
 }
 
-/// Looks for a shape, without real time and then with it, within so many steps.
+/// Searches for cycles of `shape`, first without and then with real-time edges, in at most `steps`
+/// steps.
 pub fn search(graph: &Graph, shape: Shape, steps: usize) -> Cycles {
     let mut cycles = Cycles::default();
-    let mut left = steps;
-    for has_time in [false, true] {
-        let is_used = |because: Because| {
-            shape.begins == because
-                || shape.goes_on.contains(&because)
-                || has_time && because == Because::Rt
+    let mut steps_left = steps;
+    for with_real_time in [false, true] {
+        let is_used = |dependency: Because| {
+            shape.begins == dependency
+                || shape.goes_on.contains(&dependency)
+                || with_real_time && dependency == Because::Rt
         };
         let component = components(graph, is_used);
         for (from, edges) in graph.edges.iter().enumerate() {
-            let begins = edges.iter().filter(|edge| {
+            let first_edges = edges.iter().filter(|edge| {
                 edge.because == shape.begins && component[from] == component[edge.to]
             });
-            for edge in begins {
-                let inside = |it: &Edge| {
-                    is_goes_on(shape, has_time, it) && component[it.to] == component[from]
+            for edge in first_edges {
+                let inside = |next: &Edge| {
+                    is_goes_on(shape, with_real_time, next) && component[next.to] == component[from]
                 };
-                let Some(back) = way(graph, (edge.to, from), shape, inside, &mut left) else {
+                let Some(back) = way(graph, (edge.to, from), shape, inside, &mut steps_left) else {
                     continue;
                 };
                 let mut cycle = vec![(from, *edge)];
                 cycle.extend(back);
-                let length = |it: &Cycle| {
-                    it.iter()
+                let length = |candidate: &Cycle| {
+                    candidate.iter()
                         .filter(|(node, _)| *node < graph.transactions)
                         .count()
                 };
-                let held = cycles.found.get(&name(&cycle));
-                if held.is_none_or(|held| length(&cycle) < length(held)) {
+                let best = cycles.found.get(&name(&cycle));
+                if best.is_none_or(|best| length(&cycle) < length(best)) {
                     cycles.found.insert(name(&cycle), cycle);
                 }
             }
         }
     }
-    cycles.is_complete = left > 0;
+    cycles.is_complete = steps_left > 0;
     cycles
 }
 
-fn is_goes_on(shape: Shape, has_time: bool, edge: &Edge) -> bool {
-    shape.goes_on.contains(&edge.because) || has_time && edge.because == Because::Rt
+fn is_goes_on(shape: Shape, with_real_time: bool, edge: &Edge) -> bool {
+    shape.goes_on.contains(&edge.because) || with_real_time && edge.because == Because::Rt
 }
 
-/// The number of the strongly connected component of each node.
+/// Maps each node to the index of its strongly connected component.
 fn components(graph: &Graph, is_used: impl Fn(Because) -> bool) -> Vec<usize> {
     let mut plain = DiGraph::<(), ()>::with_capacity(graph.edges.len(), graph.edges.len());
     let nodes: Vec<_> = graph.edges.iter().map(|_| plain.add_node(())).collect();
     for (from, edges) in graph.edges.iter().enumerate() {
-        for edge in edges.iter().filter(|it| is_used(it.because)) {
+        for edge in edges.iter().filter(|candidate| is_used(candidate.because)) {
             plain.add_edge(nodes[from], nodes[edge.to], ());
         }
     }
@@ -122,21 +125,22 @@ fn components(graph: &Graph, is_used: impl Fn(Because) -> bool) -> Vec<usize> {
     component
 }
 
-/// The way between two nodes that has the fewest transactions; moments cost nothing. Where `Rw` must be spaced, the way begins and ends without one.
+/// Finds the path with the fewest transactions between two nodes; time nodes are free. If the shape
+/// forbids adjacent `Rw` edges, the path neither starts nor ends with one.
 fn way(
     graph: &Graph,
     (from, to): (usize, usize),
     shape: Shape,
     is_inside: impl Fn(&Edge) -> bool,
-    left: &mut usize,
+    steps_left: &mut usize,
 ) -> Option<Cycle> {
     let start = (from, true);
-    let mut came: HashMap<(usize, bool), ((usize, bool), Edge)> = HashMap::new();
+    let mut predecessors: HashMap<(usize, bool), ((usize, bool), Edge)> = HashMap::new();
     let mut queue = VecDeque::from([start]);
     while let Some(at) = queue.pop_front() {
         let (node, after_rw) = at;
-        for edge in graph.edges[node].iter().filter(|it| is_inside(it)) {
-            *left = left.checked_sub(1)?;
+        for edge in graph.edges[node].iter().filter(|candidate| is_inside(candidate)) {
+            *steps_left = steps_left.checked_sub(1)?;
             let is_rw = edge.because == Because::Rw;
             if shape.is_spaced && is_rw && after_rw {
                 continue;
@@ -146,15 +150,15 @@ fn way(
                 let mut cycle = vec![(node, *edge)];
                 let mut back = at;
                 while back != start {
-                    let (before, edge) = came[&back];
+                    let (before, edge) = predecessors[&back];
                     cycle.push((before.0, edge));
                     back = before;
                 }
                 cycle.reverse();
                 return Some(cycle);
             }
-            if next != start && !came.contains_key(&next) {
-                came.insert(next, (at, *edge));
+            if next != start && !predecessors.contains_key(&next) {
+                predecessors.insert(next, (at, *edge));
                 match edge.to < graph.transactions {
                     true => queue.push_back(next),
                     false => queue.push_front(next),
@@ -165,10 +169,10 @@ fn way(
     None
 }
 
-/// What a cycle is called, by the edges it has.
+/// Names the anomaly that a cycle represents.
 fn name(cycle: &Cycle) -> String {
     let kinds: Vec<Because> = cycle.iter().map(|(_, edge)| edge.because).collect();
-    let reads = kinds.iter().filter(|it| **it == Because::Rw).count();
+    let reads = kinds.iter().filter(|kind| **kind == Because::Rw).count();
     let around = kinds.iter().zip(kinds.iter().cycle().skip(1));
     let is_adjacent = around
         .into_iter()

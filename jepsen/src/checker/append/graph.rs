@@ -1,24 +1,24 @@
-//! What has to come before what: transactions as nodes, and four kinds of edges between them.
+//! The dependency graph between transactions.
 
 use super::order::Orders;
 use super::transaction::{Transaction, Writers};
 use crate::history::Kind;
 
-/// Why one transaction comes before another.
+/// Why one transaction must precede another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Because {
-    /// It appended the element right before the other's.
+    /// The first appended the element directly before the second's.
     Ww,
-    /// The other read what it appended.
+    /// The second read what the first appended.
     Wr,
-    /// It read a list that the other's element was missing from.
+    /// The first read a list without the second's element (an anti-dependency).
     Rw,
-    /// It was over before the other began.
+    /// The first completed before the second was invoked.
     Rt,
 }
 
 impl Because {
-    /// As in the literature.
+    /// The name used in the literature.
     pub fn word(self) -> &'static str {
         match self {
             Because::Ww => "ww",
@@ -29,29 +29,29 @@ impl Because {
     }
 }
 
-/// An edge; list and element say where it is seen.
+/// A dependency of a later node on an earlier one.
 #[derive(Clone, Copy, Debug)]
 pub struct Edge {
-    /// The later one.
+    /// The later node.
     pub to: usize,
-    /// Why it is later.
+    /// The type of dependency.
     pub because: Because,
-    /// List and element.
+    /// The list and element that show the dependency.
     pub seen_in: (i64, i64),
 }
 
-/// Edges from each node. The first nodes are the transactions; then come moments: one at the end of each
-/// transaction, in a chain, so that real time needs few edges.
+/// An adjacency list. The first nodes are transactions. The rest are time nodes, one per completed
+/// transaction, chained so that real-time order needs only a linear number of edges.
 #[derive(Debug)]
 pub struct Graph {
-    /// By node.
+    /// The outgoing edges of each node.
     pub edges: Vec<Vec<Edge>>,
-    /// How many of the nodes are transactions.
+    /// The number of nodes that are transactions.
     pub transactions: usize,
 }
 
 impl Graph {
-    /// Of all transactions that did, or may have, taken effect.
+    /// Builds the graph of all transactions that committed or may have committed.
     pub fn new(all: &[Transaction], orders: &Orders, writers: &Writers) -> Self {
         let mut graph = Self {
             edges: vec![Vec::new(); all.len()],
@@ -59,7 +59,7 @@ impl Graph {
         };
         let writer = |key: i64, element: i64| {
             let found = writers.get(&(key, element)).copied();
-            found.filter(|it| all[*it].operation.kind != Kind::Fail)
+            found.filter(|index| all[*index].operation.kind != Kind::Fail)
         };
         for (key, order) in orders {
             for pair in order.windows(2) {
@@ -69,20 +69,20 @@ impl Graph {
                 }
             }
         }
-        for (reader, transaction) in all.iter().enumerate().filter(|(_, it)| it.is_ok()) {
+        for (reader, transaction) in all.iter().enumerate().filter(|(_, txn)| txn.is_ok()) {
             for (key, list) in transaction.outer_reads() {
                 let order = orders.get(&key).map(Vec::as_slice).unwrap_or_default();
                 if !order.starts_with(list) {
                     continue;
                 }
                 if let Some((element, by)) =
-                    list.last().and_then(|it| Some((*it, writer(key, *it)?)))
+                    list.last().and_then(|last| Some((*last, writer(key, *last)?)))
                 {
                     graph.add(by, reader, Because::Wr, (key, element));
                 }
                 if let Some((element, by)) = order
                     .get(list.len())
-                    .and_then(|it| Some((*it, writer(key, *it)?)))
+                    .and_then(|next| Some((*next, writer(key, *next)?)))
                 {
                     graph.add(reader, by, Because::Rw, (key, element));
                 }
@@ -92,35 +92,35 @@ impl Graph {
         graph
     }
 
-    fn add(&mut self, from: usize, to: usize, because: Because, seen_in: (i64, i64)) {
+    fn add(&mut self, from: usize, to: usize, dependency: Because, seen_in: (i64, i64)) {
         if from != to {
             self.edges[from].push(Edge {
                 to,
-                because,
+                because: dependency,
                 seen_in,
             });
         }
     }
 
     fn add_real_time(&mut self, all: &[Transaction]) {
-        let ended = all.iter().enumerate().filter(|(_, it)| it.is_ok());
+        let ended = all.iter().enumerate().filter(|(_, txn)| txn.is_ok());
         let mut ends: Vec<(u64, usize)> = ended
-            .filter_map(|(place, it)| Some((it.operation.completed?, place)))
+            .filter_map(|(index, txn)| Some((txn.operation.completed?, index)))
             .collect();
         ends.sort_unstable();
         let first = self.edges.len();
         self.edges.resize_with(first + ends.len(), Vec::new);
-        for (number, (_, place)) in ends.iter().enumerate() {
-            self.add(*place, first + number, Because::Rt, (0, 0));
+        for (number, (_, index)) in ends.iter().enumerate() {
+            self.add(*index, first + number, Because::Rt, (0, 0));
             if number > 0 {
                 self.add(first + number - 1, first + number, Because::Rt, (0, 0));
             }
         }
-        for (place, transaction) in all.iter().enumerate() {
+        for (index, transaction) in all.iter().enumerate() {
             let begun = transaction.operation.invoked;
             let before = ends.partition_point(|(completed, _)| *completed < begun);
             if before > 0 {
-                self.add(first + before - 1, place, Because::Rt, (0, 0));
+                self.add(first + before - 1, index, Because::Rt, (0, 0));
             }
         }
     }

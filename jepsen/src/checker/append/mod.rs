@@ -1,5 +1,5 @@
-//! List-append, judged as Elle does: the longest read of each list gives the order of its elements, the
-//! orders give edges between transactions, and a cycle is an anomaly. What a level forbids:
+//! Checks list-append histories as Elle does. The longest read of each list gives the order of its
+//! elements, the orders give dependencies between transactions, and a cycle is an anomaly.
 //!
 //! | level | forbidden |
 //! |---|---|
@@ -7,8 +7,10 @@
 //! | repeatable read | also G-single, G-nonadjacent, lost update; not G2 (write skew): it is snapshot isolation |
 //! | serializable | also G2 |
 //!
-//! each also with real time: all clients write on one primary, and an acknowledged transaction is
-//! seen by every one that begins later. Source: Kingsbury and Alvaro, Elle (VLDB 2020); Adya 1999.
+//! The real-time variants are forbidden too, because all clients use one primary and a transaction
+//! sees every commit acknowledged before it began.
+//!
+//! Sources: Kingsbury and Alvaro, Elle (VLDB 2020); Adya 1999.
 
 mod cycle;
 mod graph;
@@ -24,17 +26,17 @@ use self::order::Repeat;
 use self::transaction::Transaction;
 use super::verdict::{Finding, Verdict};
 
-/// Steps of the search for each shape of cycle.
+/// Step limit of the search for each forbidden cycle shape.
 const STEPS: usize = 30_000_000;
-/// And where a cycle may be and is only told.
+/// Step limit for allowed shapes, which are only reported.
 const STEPS_OF_ALLOWED: usize = 1_000_000;
 
-/// Checks a history at one level.
+/// Checks a history against an isolation level.
 pub fn check(operations: &[Operation], isolation: Isolation) -> Verdict {
     let (all, unreadable) = transaction::transactions(operations);
-    let ok = all.iter().filter(|it| it.is_ok()).count();
-    let looked_at = format!("{ok} of {} transactions took effect", all.len());
-    let mut verdict = Verdict::new(&format!("append at {}", isolation.word()), looked_at);
+    let ok = all.iter().filter(|txn| txn.is_ok()).count();
+    let summary = format!("{ok} of {} transactions committed", all.len());
+    let mut verdict = Verdict::new(&format!("append at {}", isolation.word()), summary);
     verdict.unknown = unreadable;
     let writers = transaction::writers(&all);
     let (orders, incompatible) = order::orders(&all);
@@ -60,23 +62,23 @@ pub fn check(operations: &[Operation], isolation: Isolation) -> Verdict {
         if !cycles.is_complete {
             verdict
                 .unknown
-                .push(format!("{STEPS} steps were not enough for {shape:?}"));
+                .push(format!("the search for {shape:?} exceeded {STEPS} steps"));
         }
         let found = cycles.found.iter();
-        let told = found.map(|(name, cycle)| told(name, cycle, &all, &graph));
-        add_new(&mut verdict.violations, told);
+        let findings = found.map(|(name, cycle)| told(name, cycle, &all, &graph));
+        add_new(&mut verdict.violations, findings);
     }
     for shape in allowed {
         let cycles = cycle::search(&graph, *shape, STEPS_OF_ALLOWED);
-        let is_new = |name: &String| verdict.violations.iter().all(|it| it.anomaly != *name);
+        let is_new = |name: &String| verdict.violations.iter().all(|known| known.anomaly != *name);
         let found = cycles.found.iter().filter(|(name, _)| is_new(name));
-        let told = found.map(|(name, cycle)| told(name, cycle, &all, &graph));
-        add_new(&mut verdict.allowed, told.collect::<Vec<_>>());
+        let findings = found.map(|(name, cycle)| told(name, cycle, &all, &graph));
+        add_new(&mut verdict.allowed, findings.collect::<Vec<_>>());
     }
     verdict
 }
 
-/// Shapes that a level forbids, and those that it allows.
+/// Returns the cycle shapes that a level forbids, and those that it allows.
 fn shapes(isolation: Isolation) -> (&'static [Shape], &'static [Shape]) {
     const ALL: &[Shape] = &[
         cycle::G0,
@@ -92,39 +94,39 @@ fn shapes(isolation: Isolation) -> (&'static [Shape], &'static [Shape]) {
     })
 }
 
-/// One of each name.
-fn add_new(held: &mut Vec<Finding>, found: impl IntoIterator<Item = Finding>) {
+/// Adds the findings whose anomaly is not yet listed.
+fn add_new(findings: &mut Vec<Finding>, found: impl IntoIterator<Item = Finding>) {
     for finding in found {
-        if held.iter().all(|it| it.anomaly != finding.anomaly) {
-            held.push(finding);
+        if findings.iter().all(|known| known.anomaly != finding.anomaly) {
+            findings.push(finding);
         }
     }
 }
 
-/// A cycle in words: each transaction once, and why it comes before the next.
+/// Lists the transactions of a cycle and explains why each precedes the next.
 fn told(name: &str, cycle: &Cycle, all: &[Transaction], graph: &Graph) -> Finding {
     let steps: Vec<_> = cycle
         .iter()
         .filter(|(node, _)| *node < graph.transactions)
         .collect();
-    let number = |node: usize| steps.iter().position(|(it, _)| *it == node).unwrap_or(0) + 1;
+    let number = |node: usize| steps.iter().position(|(step, _)| *step == node).unwrap_or(0) + 1;
     let mut lines = Vec::new();
-    for (place, (node, _)) in steps.iter().enumerate() {
-        lines.push(format!("T{}: {}", place + 1, all[*node].operation.told()));
+    for (index, (node, _)) in steps.iter().enumerate() {
+        lines.push(format!("T{}: {}", index + 1, all[*node].operation.told()));
     }
-    for (place, (node, edge)) in steps.iter().enumerate() {
-        let next = number(steps[(place + 1) % steps.len()].0);
+    for (index, (node, edge)) in steps.iter().enumerate() {
+        let next = number(steps[(index + 1) % steps.len()].0);
         let (key, element) = edge.seen_in;
-        let why = match edge.because {
-            Because::Ww => format!("T{next} appended {element} to list {key} right after it"),
-            Because::Wr => format!("T{next} read its {element} in list {key}"),
+        let reason = match edge.because {
+            Because::Ww => format!("T{next} appended {element} to list {key} directly after its append"),
+            Because::Wr => format!("T{next} read its element {element} in list {key}"),
             Because::Rw => {
                 format!("it did not see {element} in list {key}, which T{next} appended")
             }
-            Because::Rt => format!("it was over when T{next} began"),
+            Because::Rt => format!("it completed before T{next} began"),
         };
-        let (word, from) = (edge.because.word(), number(*node));
-        lines.push(format!("T{from} before T{next} ({word}): {why}"));
+        let (label, from) = (edge.because.word(), number(*node));
+        lines.push(format!("T{from} before T{next} ({label}): {reason}"));
     }
     Finding::new(name, lines)
 }

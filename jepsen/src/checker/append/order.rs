@@ -1,4 +1,4 @@
-//! What lists say without any graph: in which order elements came, and reads that no order explains.
+//! Checks that need no graph: the order of each list's elements, and reads that fit no order.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -6,17 +6,17 @@ use super::transaction::{Step, Transaction, Writers};
 use crate::checker::verdict::Finding;
 use crate::history::Kind;
 
-/// Elements of each list in the order they came, from its longest read.
+/// The elements of each list in append order, taken from its longest read.
 pub type Orders = BTreeMap<i64, Vec<i64>>;
 
-/// Orders, and reads of one list of which neither continues the other.
+/// Returns the order of each list, and findings for reads that are not a prefix of that order.
 pub fn orders(all: &[Transaction]) -> (Orders, Vec<Finding>) {
     let mut longest: BTreeMap<i64, (&[i64], usize)> = BTreeMap::new();
-    for (place, transaction) in all.iter().enumerate() {
+    for (index, transaction) in all.iter().enumerate() {
         for (key, list) in transaction.reads() {
-            let held = longest.entry(key).or_insert((list, place));
-            if list.len() > held.0.len() {
-                *held = (list, place);
+            let best = longest.entry(key).or_insert((list, index));
+            if list.len() > best.0.len() {
+                *best = (list, index);
             }
         }
     }
@@ -38,35 +38,36 @@ pub fn orders(all: &[Transaction]) -> (Orders, Vec<Finding>) {
     (orders.collect(), shortest(found))
 }
 
-/// Elements that were read and should not have been: of transactions that failed (G1a), from the middle
-/// of one (G1b), of nobody, and twice; and an element of one that succeeded put after one of one that failed.
+/// Finds invalid reads: elements of failed transactions (G1a), intermediate states (G1b), elements
+/// that were never appended, duplicates, and committed elements that follow a failed one (dirty
+/// update).
 pub fn wrong_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
     let mut found = Vec::new();
     for (reader, transaction) in all.iter().enumerate() {
         for (key, list) in transaction.reads() {
-            let told = || transaction.operation.told();
+            let describe = || transaction.operation.told();
             let mut seen = HashSet::new();
-            if let Some(twice) = list.iter().find(|it| !seen.insert(**it)) {
+            if let Some(twice) = list.iter().find(|item| !seen.insert(**item)) {
                 found.push(named(
                     &format!("element {twice} of list {key} twice"),
-                    [told()],
+                    [describe()],
                 ));
             }
             let mut dirty = None;
             for element in list {
                 let Some(writer) = writers.get(&(key, *element)) else {
-                    let name = format!("element {element} of list {key} that nobody appended");
-                    found.push(named(&name, [told()]));
+                    let name = format!("element {element} of list {key} was never appended");
+                    found.push(named(&name, [describe()]));
                     continue;
                 };
                 let by = &all[*writer];
                 match (by.operation.kind, dirty) {
                     (Kind::Fail, _) => {
-                        found.push(named("G1a aborted-read", [by.operation.told(), told()]));
+                        found.push(named("G1a aborted-read", [by.operation.told(), describe()]));
                         dirty = Some(by);
                     }
                     (Kind::Ok, Some(failed)) => {
-                        let evidence = [failed.operation.told(), by.operation.told(), told()];
+                        let evidence = [failed.operation.told(), by.operation.told(), describe()];
                         found.push(named("dirty-update", evidence));
                     }
                     _ => {}
@@ -74,11 +75,11 @@ pub fn wrong_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
             }
             let last = list
                 .last()
-                .and_then(|it| Some((it, writers.get(&(key, *it))?)));
+                .and_then(|item| Some((item, writers.get(&(key, *item))?)));
             if let Some((element, writer)) = last.filter(|(_, writer)| **writer != reader)
                 && all[*writer].appended(key).last() != Some(*element)
             {
-                let evidence = [all[*writer].operation.told(), told()];
+                let evidence = [all[*writer].operation.told(), describe()];
                 found.push(named("G1b intermediate-read", evidence));
             }
         }
@@ -86,11 +87,11 @@ pub fn wrong_reads(all: &[Transaction], writers: &Writers) -> Vec<Finding> {
     shortest(found)
 }
 
-/// Transactions that contradict themselves: a list read again after one's own appends must end with
-/// them; where reads repeat it must be what was read before, and them.
+/// Finds internally inconsistent transactions. A read must end with the transaction's own appends.
+/// With repeatable reads, it must also equal the previous read plus those appends.
 pub fn inconsistent(all: &[Transaction], reads_repeat: Repeat) -> Vec<Finding> {
     let mut found = Vec::new();
-    for transaction in all.iter().filter(|it| it.is_ok()) {
+    for transaction in all.iter().filter(|txn| txn.is_ok()) {
         let mut read: HashMap<i64, Vec<i64>> = HashMap::new();
         let mut own: HashMap<i64, Vec<i64>> = HashMap::new();
         for step in &transaction.steps {
@@ -119,26 +120,26 @@ pub fn inconsistent(all: &[Transaction], reads_repeat: Repeat) -> Vec<Finding> {
     shortest(found)
 }
 
-/// What a list that is read twice in a transaction shows.
+/// What a transaction sees when it reads a list again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
-    /// The same, whatever others did meanwhile.
+    /// The same snapshot, regardless of concurrent commits.
     Same,
-    /// What others did meanwhile.
+    /// Possibly the effects of concurrent commits.
     Newer,
 }
 
-/// Elements acknowledged before a read began that the read does not show.
+/// Finds reads that lack an element acknowledged before the read began.
 pub fn lost(all: &[Transaction]) -> Vec<Finding> {
     let mut acknowledged: HashMap<i64, Vec<(u64, i64, usize)>> = HashMap::new();
-    for (place, transaction) in all.iter().enumerate().filter(|(_, it)| it.is_ok()) {
+    for (index, transaction) in all.iter().enumerate().filter(|(_, txn)| txn.is_ok()) {
         let Some(completed) = transaction.operation.completed else {
             continue;
         };
         for step in &transaction.steps {
             if let Step::Append { key, element } = step {
                 let list = acknowledged.entry(*key).or_default();
-                list.push((completed, *element, place));
+                list.push((completed, *element, index));
             }
         }
     }
@@ -162,17 +163,18 @@ pub fn lost(all: &[Transaction]) -> Vec<Finding> {
     shortest(found)
 }
 
-/// Two transactions that succeeded, read the same list and both appended to it without seeing the other.
+/// Finds pairs of committed transactions that read the same state of a list and both appended to
+/// it.
 pub fn lost_updates(all: &[Transaction]) -> Vec<Finding> {
     let mut readers: HashMap<(i64, usize), usize> = HashMap::new();
     let mut found = Vec::new();
-    for (place, transaction) in all.iter().enumerate().filter(|(_, it)| it.is_ok()) {
+    for (index, transaction) in all.iter().enumerate().filter(|(_, txn)| txn.is_ok()) {
         let mut read = HashSet::new();
         for (key, list) in transaction.outer_reads() {
             if !read.insert(key) || transaction.appended(key).next().is_none() {
                 continue;
             }
-            if let Some(other) = readers.insert((key, list.len()), place) {
+            if let Some(other) = readers.insert((key, list.len()), index) {
                 let evidence = [all[other].operation.told(), transaction.operation.told()];
                 found.push(named(&format!("lost-update of list {key}"), evidence));
             }
@@ -185,30 +187,30 @@ fn named<const N: usize>(anomaly: &str, evidence: [String; N]) -> Finding {
     Finding::new(anomaly, evidence)
 }
 
-/// The shortest of each kind, with how many there are.
+/// Keeps the shortest finding of each kind, annotated with the number of occurrences.
 fn shortest(found: Vec<Finding>) -> Vec<Finding> {
     let mut kinds: BTreeMap<String, (usize, Finding)> = BTreeMap::new();
-    let length = |it: &Finding| it.evidence.iter().map(String::len).sum::<usize>();
+    let length = |entry: &Finding| entry.evidence.iter().map(String::len).sum::<usize>();
     for finding in found {
         let words = finding.anomaly.split(' ');
-        let kind: String = words.filter(|it| it.parse::<i64>().is_err()).collect();
+        let kind: String = words.filter(|token| token.parse::<i64>().is_err()).collect();
         match kinds.get_mut(&kind) {
             None => {
                 kinds.insert(kind, (1, finding));
             }
-            Some((count, held)) => {
+            Some((count, best)) => {
                 *count += 1;
-                if length(&finding) < length(held) {
-                    *held = finding;
+                if length(&finding) < length(best) {
+                    *best = finding;
                 }
             }
         }
     }
-    let told = |(count, mut finding): (usize, Finding)| {
+    let annotate = |(count, mut finding): (usize, Finding)| {
         if count > 1 {
             finding.anomaly.push_str(&format!(", one of {count}"));
         }
         finding
     };
-    kinds.into_values().map(told).collect()
+    kinds.into_values().map(annotate).collect()
 }

@@ -1,4 +1,4 @@
-//! Histories by hand: good ones, and one for each anomaly.
+//! Synthetic histories: valid ones, and one for each anomaly.
 
 use super::super::tests::history;
 use super::*;
@@ -9,26 +9,26 @@ fn anomalies(text: &str, isolation: Isolation) -> Vec<String> {
     let verdict = check(&history(text), isolation);
     assert!(verdict.unknown.is_empty(), "{verdict}");
     let found = verdict.violations.into_iter();
-    found.map(|it| it.anomaly).collect()
+    found.map(|finding| finding.anomaly).collect()
 }
 
-/// Levels at which an anomaly of this name is a violation.
+/// The isolation levels at which `anomaly` is reported as a violation.
 fn forbidden_at(text: &str, anomaly: &str) -> Vec<Isolation> {
     let levels = LEVELS.into_iter();
     levels
         .filter(|level| {
             let found = anomalies(text, *level);
-            found.iter().any(|it| it.starts_with(anomaly))
+            found.iter().any(|name| name.starts_with(anomaly))
         })
         .collect()
 }
 
-/// A transaction alone.
+/// A transaction that overlaps no other.
 fn alone(process: i64, value: &str) -> String {
     format!("{process} invoke txn {value} / {process} ok txn {value} / ")
 }
 
-/// Two transactions at the same time.
+/// Two concurrent transactions.
 fn together(one: &str, other: &str) -> String {
     format!("1 invoke txn {one} / 2 invoke txn {other} / 1 ok txn {one} / 2 ok txn {other} / ")
 }
@@ -38,7 +38,7 @@ fn good_histories_are_good_at_every_level() {
     let one_after_the_other = alone(0, "[[:append 1 1] [:r 1 [1]]]")
         + &alone(1, "[[:r 1 [1]] [:append 1 2]]")
         + &alone(0, "[[:r 1 [1 2]] [:r 2 []]]");
-    let unknown_that_came = "0 invoke txn [[:append 1 1]] / 0 info txn [[:append 1 1]] / "
+    let unknown_but_committed = "0 invoke txn [[:append 1 1]] / 0 info txn [[:append 1 1]] / "
         .to_owned()
         + &alone(1, "[[:r 1 []]]")
         + &alone(1, "[[:r 1 [1]]]");
@@ -49,7 +49,7 @@ fn good_histories_are_good_at_every_level() {
         + &alone(3, "[[:r 1 [1]] [:r 2 [1]]]");
     for text in [
         one_after_the_other,
-        unknown_that_came,
+        unknown_but_committed,
         failed_and_unseen,
         at_once,
     ] {
@@ -88,8 +88,8 @@ fn reads_of_a_list_must_continue_each_other() {
     assert_eq!(forbidden_at(&text, "incompatible-order"), LEVELS);
     let twice = alone(0, "[[:append 1 1]]") + &alone(0, "[[:r 1 [1 1]]]");
     assert_eq!(forbidden_at(&twice, "element 1 of list 1 twice"), LEVELS);
-    let nobodys = alone(0, "[[:r 1 [9]]]");
-    assert_eq!(forbidden_at(&nobodys, "element 9"), LEVELS);
+    let never_appended = alone(0, "[[:r 1 [9]]]");
+    assert_eq!(forbidden_at(&never_appended, "element 9"), LEVELS);
 }
 
 #[test]
@@ -165,11 +165,11 @@ fn a_long_fork_is_g_nonadjacent_and_forbidden_to_snapshots() {
 fn evidence_names_each_transaction_and_why() {
     let text = together("[[:append 1 1] [:r 2 [1]]]", "[[:append 2 1] [:r 1 [1]]]");
     let verdict = check(&history(&text), Isolation::Serializable);
-    let cycle = verdict.violations.iter().find(|it| it.anomaly == "G1c");
+    let cycle = verdict.violations.iter().find(|finding| finding.anomaly == "G1c");
     let evidence = &cycle.expect("found").evidence;
     assert_eq!(evidence.len(), 4, "{evidence:#?}");
     assert!(
-        evidence.iter().any(|it| it.contains("T1 before T2 (wr)")),
+        evidence.iter().any(|line| line.contains("T1 before T2 (wr)")),
         "{evidence:#?}"
     );
 }

@@ -1,4 +1,4 @@
-//! Transactions of the list-append workload, as the checker needs them.
+//! Parses the transactions of the list-append workload.
 
 use std::collections::HashMap;
 
@@ -7,18 +7,18 @@ use crate::history::{Edn, Kind, Operation};
 /// One step of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// An element is put at the end of a list.
+    /// Appends an element to a list.
     Append {
-        /// Which list.
+        /// The list's key.
         key: i64,
-        /// What.
+        /// The appended element.
         element: i64,
     },
-    /// A list is read; in a transaction that is not known to have ended, nothing is known of it.
+    /// Reads a list.
     Read {
-        /// Which list.
+        /// The list's key.
         key: i64,
-        /// What it was.
+        /// The elements read, or `None` unless the transaction is known to have committed.
         list: Option<Vec<i64>>,
     },
 }
@@ -26,19 +26,19 @@ pub enum Step {
 /// A transaction.
 #[derive(Clone, Debug)]
 pub struct Transaction<'a> {
-    /// What was recorded.
+    /// The recorded operation.
     pub operation: &'a Operation,
-    /// In order.
+    /// The steps in execution order.
     pub steps: Vec<Step>,
 }
 
 impl Transaction<'_> {
-    /// Whether it is known to have taken effect.
+    /// Whether the transaction is known to have committed.
     pub fn is_ok(&self) -> bool {
         self.operation.kind == Kind::Ok
     }
 
-    /// What it appended to a list, in order.
+    /// The elements that the transaction appended to `list`, in order.
     pub fn appended(&self, list: i64) -> impl Iterator<Item = i64> + '_ {
         self.steps.iter().filter_map(move |step| match step {
             Step::Append { key, element } if *key == list => Some(*element),
@@ -46,7 +46,7 @@ impl Transaction<'_> {
         })
     }
 
-    /// Its reads.
+    /// The reads whose result is known.
     pub fn reads(&self) -> impl Iterator<Item = (i64, &[i64])> {
         self.steps.iter().filter_map(|step| match step {
             Step::Read {
@@ -57,7 +57,8 @@ impl Transaction<'_> {
         })
     }
 
-    /// Reads of lists to which it had appended nothing before: these show what others did.
+    /// Reads of lists that the transaction had not yet appended to, which show only other
+    /// transactions' writes.
     pub fn outer_reads(&self) -> Vec<(i64, &[i64])> {
         let mut found = Vec::new();
         let mut own: Vec<i64> = Vec::new();
@@ -75,15 +76,15 @@ impl Transaction<'_> {
     }
 }
 
-/// All transactions, and who wrote which element of which list. Unreadable ones are given back as text:
-/// a history with one of them proves nothing.
+/// Returns all transactions, and a description of each one that could not be parsed. Any such
+/// transaction makes the verdict unknown.
 pub fn transactions(operations: &[Operation]) -> (Vec<Transaction<'_>>, Vec<String>) {
     let (mut all, mut unreadable) = (Vec::new(), Vec::new());
-    for operation in operations.iter().filter(|it| it.f == "txn") {
+    for operation in operations.iter().filter(|op| op.f == "txn") {
         let steps = operation.value.elements();
         match steps.and_then(|steps| steps.iter().map(step).collect()) {
             Some(steps) => all.push(Transaction { operation, steps }),
-            None => unreadable.push(format!("unreadable: {}", operation.told())),
+            None => unreadable.push(format!("could not parse operation: {}", operation.told())),
         }
     }
     (all, unreadable)
@@ -108,16 +109,16 @@ fn step(value: &Edn) -> Option<Step> {
     }
 }
 
-/// Who appended an element to a list.
+/// Maps a list and an element to the index of the transaction that appended the element.
 pub type Writers = HashMap<(i64, i64), usize>;
 
-/// Writers by list and element.
+/// Indexes all appends by list and element.
 pub fn writers(all: &[Transaction]) -> Writers {
     let mut writers = Writers::new();
-    for (place, transaction) in all.iter().enumerate() {
+    for (index, transaction) in all.iter().enumerate() {
         for step in &transaction.steps {
             if let Step::Append { key, element } = step {
-                writers.insert((*key, *element), place);
+                writers.insert((*key, *element), index);
             }
         }
     }
