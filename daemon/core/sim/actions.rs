@@ -1,5 +1,5 @@
-//! The actions of `decide_member`, carried out in steps that take time and may be cut off between
-//! any two of them.
+//! Executes the actions of `decide_member` in steps that take time and can be interrupted between
+//! any two.
 
 use cluster_core::change::Command;
 use cluster_core::decide::Action;
@@ -12,7 +12,7 @@ use crate::network::{MS, Message, Micros};
 use crate::postgres::{Data, Process, Upstream, Writable, first_data};
 use crate::world::World;
 
-/// A short action under way.
+/// A short action in progress.
 #[derive(Clone, Debug)]
 pub struct Doing {
     pub action: Action,
@@ -20,15 +20,15 @@ pub struct Doing {
     pub due: Micros,
 }
 
-/// Long work beside the loop.
+/// A long operation that runs in the background of the member loop.
 #[derive(Clone, Debug)]
 pub struct Work {
     pub kind: Long,
     pub since: Micros,
     pub due: Micros,
-    /// Clone: the old directory is being replaced.
+    /// A clone is replacing the old data directory.
     pub is_swapping: bool,
-    /// The timeline of the source: the connection ends with its PostgreSQL.
+    /// The source's timeline at the start. The copy fails if the source server restarts.
     pub source: Option<TimelineId>,
 }
 
@@ -57,16 +57,16 @@ impl Work {
 }
 
 impl World {
-    /// Takes up what was decided, unless something else is being done that it does not override.
+    /// Begins `action`, unless an action is in progress that it does not preempt.
     pub fn take_up(&mut self, node: usize, action: Action, is_primary: bool) {
         let name = name(&action);
         self.coverage.count("action", name);
-        let kills = |it: &Action| matches!(it, Action::Fence { .. } | Action::Quarantine { .. });
+        let kills = |candidate: &Action| matches!(candidate, Action::Fence { .. } | Action::Quarantine { .. });
         let is_fence = is_primary && kills(&action);
-        if let Some(doing) = &self.nodes[node].mind.doing {
+        if let Some(running) = &self.nodes[node].mind.doing {
             let same_drain =
-                doing.action == action || !matches!(doing.action, Action::Drain { .. });
-            let is_overridden = is_fence && !kills(&doing.action);
+                running.action == action || !matches!(running.action, Action::Drain { .. });
+            let is_overridden = is_fence && !kills(&running.action);
             if !is_overridden && same_drain {
                 return;
             }
@@ -83,36 +83,36 @@ impl World {
         });
     }
 
-    /// One step of the action under way, if it is time.
+    /// Runs the next step of the current action, if due.
     pub fn advance_doing(&mut self, node: usize) {
         let is_due = self.nodes[node]
             .mind
             .doing
             .as_ref()
-            .is_some_and(|doing| doing.due <= self.now);
+            .is_some_and(|running| running.due <= self.now);
         if !is_due || self.falls_here(node) {
             return;
         }
-        let Some(mut doing) = self.nodes[node].mind.doing.take() else {
+        let Some(mut running) = self.nodes[node].mind.doing.take() else {
             return;
         };
-        match self.carry_out(node, &doing.action.clone(), &mut doing.step) {
+        match self.carry_out(node, &running.action.clone(), &mut running.step) {
             Some(pause) => {
-                doing.due = self.now + pause;
-                self.nodes[node].mind.doing = Some(doing);
+                running.due = self.now + pause;
+                self.nodes[node].mind.doing = Some(running);
             }
             None => self.nodes[node].mind.is_dirty = true,
         }
     }
 
-    /// The daemon was to die between two steps of what it does.
+    /// Crashes the daemon if a `DiesAfterSteps` fault is due.
     fn falls_here(&mut self, node: usize) -> bool {
         match self.nodes[node].dies_after_steps {
             Some(0) => {
                 self.coverage.count("world", "died between steps");
                 self.crash_daemon(node);
-                let away = self.random.between(50 * MS, 2500 * MS);
-                self.after(away, crate::world::Event::StartDaemon { node });
+                let downtime = self.random.between(50 * MS, 2500 * MS);
+                self.after(downtime, crate::world::Event::StartDaemon { node });
                 true
             }
             Some(left) => {
@@ -123,16 +123,16 @@ impl World {
         }
     }
 
-    /// Returns how long until the next step; none when done.
+    /// Returns the delay until the next step, or `None` when the action is complete.
     fn carry_out(&mut self, node: usize, action: &Action, step: &mut u8) -> Option<Micros> {
-        let now = *step;
+        let current_step = *step;
         *step = step.saturating_add(1);
         match action {
             Action::Idle => None,
             Action::Initdb => self.begin(node, Long::Initdb, 400, 1200),
             Action::Adopt => {
-                let life = self.new_life();
-                self.nodes[node].durable.incarnation = Some(life);
+                let new_incarnation = self.new_life();
+                self.nodes[node].durable.incarnation = Some(new_incarnation);
                 None
             }
             Action::Promise { epoch } => {
@@ -140,15 +140,15 @@ impl World {
                 durable.min_epoch = durable.min_epoch.max(*epoch);
                 None
             }
-            Action::Detach { .. } => self.detach(node, now),
+            Action::Detach { .. } => self.detach(node, current_step),
             Action::FastForward { from, .. } => match self.index_of(from) {
-                Some(from) => self.fast_forward(node, from, now),
+                Some(from) => self.fast_forward(node, from, current_step),
                 None => None,
             },
-            Action::ReadEndOfWal { target } => self.read_end(node, *target, now),
-            // Nobody pauses replay in this world.
+            Action::ReadEndOfWal { target } => self.read_end(node, *target, current_step),
+            // The simulation never pauses replay.
             Action::ReplayEverything { .. } => None,
-            Action::StartSealed => self.start_sealed(node, now),
+            Action::StartSealed => self.start_sealed(node, current_step),
             Action::Attach { to, epoch, .. } => {
                 let upstream = self.index_of(to).map(|member| Upstream {
                     member,
@@ -170,7 +170,7 @@ impl World {
                 }
                 None
             }
-            Action::StopDiverged => self.stop_diverged(node, now),
+            Action::StopDiverged => self.stop_diverged(node, current_step),
             Action::Rewind { from, epoch } => {
                 let from = self.index_of(from)?;
                 if !self.nodes[node].postgres.set_is_empty() {
@@ -212,9 +212,9 @@ impl World {
             }
             Action::Promote {
                 epoch, timeline, ..
-            } => self.promote(node, *epoch, *timeline, now),
+            } => self.promote(node, *epoch, *timeline, current_step),
             Action::Prepare { .. } => {
-                if now == 0 {
+                if current_step == 0 {
                     return Some(self.random.between(5 * MS, 120 * MS));
                 }
                 self.nodes[node].mind.is_prepared = true;
@@ -223,7 +223,7 @@ impl World {
                 }
                 None
             }
-            Action::Tell(command) => self.tell(node, command, now),
+            Action::Tell(command) => self.tell(node, command, current_step),
             Action::RestoreSignal => {
                 if let Some(data) = &mut self.nodes[node].postgres.data {
                     data.has_signal = true;
@@ -234,7 +234,7 @@ impl World {
                 self.open(node, *epoch);
                 None
             }
-            Action::Drain { request, to } => self.drain(node, request, to, now),
+            Action::Drain { request, to } => self.drain(node, request, to, current_step),
             Action::Undrain => {
                 self.nodes[node].mind.drained = None;
                 let epoch = self.nodes[node].durable.used;
@@ -242,42 +242,42 @@ impl World {
                 None
             }
             Action::StopForRestart { epoch } => {
-                let next = self.stop_to_lower(node, *epoch, now);
+                let next = self.stop_to_lower(node, *epoch, current_step);
                 self.nodes[node].mind.lowering = None;
                 next
             }
-            Action::StopToLower { epoch } => self.stop_to_lower(node, *epoch, now),
-            Action::LowerParameters { start, .. } => self.lower_parameters(node, *start, now),
+            Action::StopToLower { epoch } => self.stop_to_lower(node, *epoch, current_step),
+            Action::LowerParameters { start, .. } => self.lower_parameters(node, *start, current_step),
             Action::MarkUsed { epoch } => {
                 let durable = &mut self.nodes[node].durable;
                 durable.used = durable.used.max(*epoch);
                 None
             }
-            Action::Fence { .. } => self.fence(node, now),
+            Action::Fence { .. } => self.fence(node, current_step),
             Action::Quarantine { .. } => {
                 if !self.plan.is_clear_sighted {
-                    self.violated("quarantined, and nobody promoted anything by hand");
+                    self.violated("data quarantined without a manual promotion");
                 }
                 self.nodes[node].durable.marker = Some(Marker::Strayed);
-                self.fence(node, now)
+                self.fence(node, current_step)
             }
             Action::KillForeign => {
                 let at = self.now + 20 * MS;
                 self.nodes[node].postgres.begin_to_die(at, false);
-                if now == 0 { Some(40 * MS) } else { None }
+                if current_step == 0 { Some(40 * MS) } else { None }
             }
             Action::RestartStandby {
                 request: Some(request),
-            } => self.restart_standby(node, request, now),
-            // No simulated server has parameters.
+            } => self.restart_standby(node, request, current_step),
+            // Simulated standbys never pause for a parameter change.
             Action::RestartStandby { request: None } => None,
             Action::Reload { request } => {
                 self.nodes[node].mind.done_request = Some(request.clone());
                 None
             }
-            Action::SetAside { restore } => self.set_aside(node, restore, now),
-            Action::TakeRestored { incarnation } => self.take_restored(node, *incarnation, now),
-            Action::TakeBack => self.take_back(node, now),
+            Action::SetAside { restore } => self.set_aside(node, restore, current_step),
+            Action::TakeRestored { incarnation } => self.take_restored(node, *incarnation, current_step),
+            Action::TakeBack => self.take_back(node, current_step),
             Action::DropAside => {
                 self.nodes[node].postgres.aside = None;
                 self.nodes[node].durable.aside = None;
@@ -286,11 +286,11 @@ impl World {
         }
     }
 
-    fn begin(&mut self, node: usize, kind: Long, least: u64, most: u64) -> Option<Micros> {
+    fn begin(&mut self, node: usize, kind: Long, min_ms: u64, max_ms: u64) -> Option<Micros> {
         if kind == Long::Initdb {
             self.nodes[node].durable.marker = Some(Marker::Initdb);
         }
-        let due = self.now + self.random.between(least * MS, most * MS);
+        let due = self.now + self.random.between(min_ms * MS, max_ms * MS);
         self.nodes[node].postgres.tool_runs = !self.nodes[node].postgres.runs();
         let from = match &kind {
             Long::Initdb => node,
@@ -313,13 +313,13 @@ impl World {
 
     fn detach(&mut self, node: usize, step: u8) -> Option<Micros> {
         let survives = self.mutant.receivers_survive();
-        let takes = self.random.between(2 * MS, 200 * MS);
+        let duration = self.random.between(2 * MS, 200 * MS);
         let Process::Recovery(recovery) = &mut self.nodes[node].postgres.process else {
             return None;
         };
         if step == 0 {
             recovery.follows = None;
-            return Some(takes);
+            return Some(duration);
         }
         if !survives {
             recovery.receiver = None;
@@ -445,7 +445,7 @@ impl World {
         }
         let answered_in = self.random.between(100 * MS, 250 * MS);
         if let Command::Release { epoch, .. } = command {
-            // Told beside the next steps.
+            // The member continues without waiting for the reply.
             self.nodes[node].mind.releasing = Some((*epoch, self.now + answered_in));
             return None;
         }
@@ -552,7 +552,7 @@ impl World {
         Incarnation(self.next_number)
     }
 
-    /// Long work gets further.
+    /// Advances the background operation, if due.
     pub fn advance_work(&mut self, node: usize) {
         let Some(work) = self.nodes[node].mind.work.clone() else {
             return;
@@ -562,15 +562,15 @@ impl World {
         }
         match work.kind.clone() {
             Long::Initdb => {
-                let life = self.new_life();
+                let incarnation = self.new_life();
                 let system = u64::from(self.next_number) + 7_000_000_000;
-                self.replace_data(node, life, first_data(system));
+                self.replace_data(node, incarnation, first_data(system));
             }
             Long::Rewind { from, .. } => match self.copy_of(node, from, &work) {
                 Some(mut data) => {
                     data.is_damaged = self.is_damaged(node);
-                    let life = self.new_life();
-                    self.replace_data(node, life, data);
+                    let incarnation = self.new_life();
+                    self.replace_data(node, incarnation, data);
                     self.nodes[node].mind.needs_rewind = false;
                     self.coverage.count("world", "rewound");
                 }
@@ -610,20 +610,20 @@ impl World {
             return;
         }
         self.check_repair_source(from, request.as_ref());
-        let life = self.new_life();
-        self.replace_data(node, life, data);
+        let incarnation = self.new_life();
+        self.replace_data(node, incarnation, data);
         let durable = &mut self.nodes[node].durable;
         durable.line = durable.line.max(Some(epoch));
-        let mind = &mut self.nodes[node].mind;
-        mind.needs_rewind = false;
-        mind.rewind_impossible = false;
+        let daemon = &mut self.nodes[node].mind;
+        daemon.needs_rewind = false;
+        daemon.rewind_impossible = false;
         if request.is_some() {
-            mind.done_request = request;
+            daemon.done_request = request;
         }
         self.coverage.count("world", "cloned");
     }
 
-    /// What a copy of `from` contains now, when it is a primary that can be reached.
+    /// Returns a copy of the data of `from`, if it is a reachable primary.
     fn copy_of(&mut self, node: usize, from: usize, work: &Work) -> Option<Data> {
         let source = &self.nodes[from];
         let works = source.host_up
@@ -635,7 +635,7 @@ impl World {
             return None;
         }
         let mut data = source.postgres.data.clone()?;
-        // A member that lags may have been told to copy an earlier reign of the same member.
+        // A member with a stale state may be copying from an earlier epoch of the same primary.
         let wanted = match &work.kind {
             Long::Initdb => None,
             Long::Rewind { epoch, .. } | Long::Clone { epoch, .. } => {
@@ -643,8 +643,8 @@ impl World {
             }
         };
         let wanted = wanted.map(|entry| entry.timeline);
-        let is_it = Some(data.timeline()) == work.source && Some(data.timeline()) == wanted;
-        if !is_it && self.mutant != Mutant::CloneFromAnybody {
+        let is_expected_source = Some(data.timeline()) == work.source && Some(data.timeline()) == wanted;
+        if !is_expected_source && self.mutant != Mutant::CloneFromAnybody {
             return None;
         }
         self.check_copied(node, from);
@@ -654,12 +654,12 @@ impl World {
         Some(data)
     }
 
-    fn replace_data(&mut self, node: usize, life: Incarnation, data: Data) {
+    fn replace_data(&mut self, node: usize, incarnation: Incarnation, data: Data) {
         let host = &mut self.nodes[node];
         host.postgres.data = Some(data);
         host.postgres.unusable = None;
         host.postgres.tool_runs = false;
-        host.durable.incarnation = Some(life);
+        host.durable.incarnation = Some(incarnation);
         host.durable.marker = None;
         host.durable.promoted = Epoch::NONE;
         host.mind.work = None;
@@ -681,7 +681,7 @@ impl World {
     }
 }
 
-/// The action's name, for coverage.
+/// Returns the action's name for coverage.
 pub fn name(action: &Action) -> &'static str {
     match action {
         Action::Idle => "Idle",
@@ -720,7 +720,7 @@ pub fn name(action: &Action) -> &'static str {
     }
 }
 
-/// Every name [`name`] can give.
+/// Every name that [`name`] can return.
 pub const NAMES: &[&str] = &[
     "Idle",
     "Initdb",
@@ -757,7 +757,7 @@ pub const NAMES: &[&str] = &[
     "DropAside",
 ];
 
-/// The action in the words of a transcript.
+/// Describes an action for a transcript.
 pub fn sentence(action: &Action) -> String {
     match action {
         Action::Promise { epoch } => format!("promises epoch {epoch}"),
@@ -774,7 +774,7 @@ pub fn sentence(action: &Action) -> String {
         } => {
             format!("promotes in epoch {epoch} on timeline {timeline}")
         }
-        Action::Tell(command) => format!("tells {}", command_sentence(command)),
+        Action::Tell(command) => format!("submits {}", command_sentence(command)),
         Action::Open { epoch } => format!("opens to clients in epoch {epoch}"),
         Action::Drain { to, .. } => format!("drains for {to}"),
         Action::StopForRestart { epoch } | Action::StopToLower { epoch } => {
@@ -786,13 +786,13 @@ pub fn sentence(action: &Action) -> String {
         Action::Quarantine { why } => format!("quarantines its data: {why}"),
         Action::SetAside { .. } => "moves its data aside".to_owned(),
         Action::TakeRestored { .. } => "takes the restored copy".to_owned(),
-        Action::TakeBack => "puts back what it had".to_owned(),
-        Action::DropAside => "removes what it had before".to_owned(),
+        Action::TakeBack => "restores its pre-restore data".to_owned(),
+        Action::DropAside => "removes its pre-restore data".to_owned(),
         other => name(other).to_lowercase(),
     }
 }
 
-/// A command in the words of a transcript.
+/// Describes a command for a transcript.
 pub fn command_sentence(command: &Command) -> String {
     match command {
         Command::Grant(grant) => {
@@ -820,9 +820,9 @@ pub fn command_sentence(command: &Command) -> String {
             cluster_core::model::RequestOutcome::Failed { why } => format!("end, failed: {why}"),
         },
         Command::Replaced { member } => format!("replaced {member}"),
-        Command::BeginScheduled { .. } => "begin what is scheduled".to_owned(),
-        Command::DropScheduled { why, .. } => format!("drop what is scheduled: {why}"),
-        Command::TurnGeneration { .. } => "another generation".to_owned(),
+        Command::BeginScheduled { .. } => "begin scheduled action".to_owned(),
+        Command::DropScheduled { why, .. } => format!("drop scheduled action: {why}"),
+        Command::TurnGeneration { .. } => "new generation".to_owned(),
         other => format!("{other:?}"),
     }
 }

@@ -1,8 +1,7 @@
-//! Many schedules: the seeded runs of every CI, and as many as somebody wants on all cores
-//! (`cargo xtask sim`).
+//! Runs many schedules on all cores: a fixed set in CI, or any number with `cargo xtask sim`.
 //!
-//! What is wanted comes from the environment, as xtask sets it: `SIM_SEED=n` with `SIM_MODE=…` runs one schedule
-//! and tells everything, `SIM_CASE` a transcript.
+//! xtask passes its options in the environment. `SIM_SEED` with `SIM_MODE` traces one schedule, and
+//! `SIM_CASE` replays a transcript.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,33 +16,33 @@ use crate::shrink::write_down;
 use crate::sums::Sums;
 use crate::transcripts::replay;
 
-/// Least faults of one schedule.
+/// Minimum number of faults per schedule.
 const LEAST_FAULTS: u32 = 3;
 
-/// Least events of one schedule in a simulated second.
+/// Minimum number of events per simulated second.
 const LEAST_EVENTS: u64 = 5;
 
-/// From so many schedules of all kinds on everything must have occurred.
+/// A campaign of all kinds with at least this many schedules must reach full coverage.
 const ENOUGH: u64 = 10_000;
 
-/// So many violations are enough to look at.
+/// A campaign stops after this many violations.
 const MOST_FAILURES: usize = 20;
 
-/// So many schedules are added up, told and kept at a time.
+/// Number of schedules between progress reports and checkpoints.
 const CHUNK: u64 = 10_000;
 
-/// Which schedules.
+/// A range of schedules to run.
 struct Campaign {
     kinds: Vec<Kind>,
     first: u64,
     count: u64,
     jobs: usize,
-    /// The numbers are multiples of this.
+    /// Seeds are multiples of this.
     step: u64,
     mutant: Mutant,
-    /// A violation ends it.
+    /// Stop at the first violation.
     stops_early: bool,
-    /// Where the sums are kept, so that it can go on later.
+    /// File that stores the totals, so that the campaign can be resumed.
     kept: Option<String>,
 }
 
@@ -61,25 +60,25 @@ impl Campaign {
         }
     }
 
-    /// Chunk by chunk; one that was kept is not run again.
+    /// Runs the schedules in chunks, skipping those already in the checkpoint.
     fn run(&self) -> Sums {
-        let kept = self.kept.as_deref();
-        let mut sums = kept.map(Sums::read).unwrap_or_default();
-        let most = if self.stops_early { 1 } else { MOST_FAILURES };
-        while sums.schedules() < self.count && sums.failures.len() < most {
-            let from = self.first + sums.schedules();
+        let checkpoint = self.kept.as_deref();
+        let mut totals = checkpoint.map(Sums::read).unwrap_or_default();
+        let max_failures = if self.stops_early { 1 } else { MOST_FAILURES };
+        while totals.schedules() < self.count && totals.failures.len() < max_failures {
+            let from = self.first + totals.schedules();
             let until = (from + CHUNK).min(self.first + self.count);
             let began = Instant::now();
-            sums.merge(self.run_chunk(from, until));
-            sums.add("sum", "milliseconds", began.elapsed().as_millis() as u64);
-            if let Some(kept) = kept {
-                sums.write(kept);
+            totals.merge(self.run_chunk(from, until));
+            totals.add("sum", "milliseconds", began.elapsed().as_millis() as u64);
+            if let Some(checkpoint) = checkpoint {
+                totals.write(checkpoint);
             }
             if !self.stops_early {
-                println!("{}", sums.line());
+                println!("{}", totals.line());
             }
         }
-        sums
+        totals
     }
 
     fn run_chunk(&self, from: u64, until: u64) -> Sums {
@@ -88,88 +87,88 @@ impl Campaign {
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
-                    let sums = self.run_some(&next, until);
-                    let mut all = all.lock().expect("no thread panics while it adds");
-                    all.merge(sums);
+                    let totals = self.run_some(&next, until);
+                    let mut all = all.lock().expect("lock is not poisoned");
+                    all.merge(totals);
                 });
             }
         });
-        all.into_inner().expect("no thread panics while it adds")
+        all.into_inner().expect("lock is not poisoned")
     }
 
-    /// What one thread does: the next schedule nobody has taken, until there is none.
+    /// Worker loop: claims and runs schedules until none is left.
     fn run_some(&self, next: &AtomicU64, until: u64) -> Sums {
-        let mut sums = Sums::default();
+        let mut totals = Sums::default();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= until {
-                return sums;
+                return totals;
             }
-            self.run_one(seed * self.step, &mut sums);
-            if self.stops_early && !sums.failures.is_empty() {
+            self.run_one(seed * self.step, &mut totals);
+            if self.stops_early && !totals.failures.is_empty() {
                 next.store(until, Ordering::Relaxed);
             }
         }
     }
 
-    fn run_one(&self, seed: u64, sums: &mut Sums) {
+    fn run_one(&self, seed: u64, totals: &mut Sums) {
         let kind = self.kinds[seed as usize % self.kinds.len()];
         let outcome = run(kind, seed, self.mutant, false);
-        sums.take(kind, &outcome);
-        let word = kind.word();
-        let broken = match outcome.violations.first() {
+        totals.take(kind, &outcome);
+        let mode = kind.word();
+        let problem = match outcome.violations.first() {
             Some(violation) => {
-                let written = write_down(&outcome.script, violation, &format!("{word}-{seed}"));
+                let written = write_down(&outcome.script, violation, &format!("{mode}-{seed}"));
                 let written = match written {
                     Ok(path) => format!("cargo xtask sim --case {}", path.display()),
-                    Err(error) => format!("not written down: {error}"),
+                    Err(error) => format!("could not write transcript: {error}"),
                 };
-                format!("{}\n  smaller: {written}", outcome.violations.join("\n"))
+                format!("{}\n  minimized: {written}", outcome.violations.join("\n"))
             }
-            None if outcome.simulated < LENGTH => "it is too short".to_owned(),
-            None if outcome.faults < LEAST_FAULTS => format!("it has {} faults", outcome.faults),
+            None if outcome.simulated < LENGTH => "schedule is too short".to_owned(),
+            None if outcome.faults < LEAST_FAULTS => format!("schedule has only {} faults", outcome.faults),
             None if outcome.events < LEAST_EVENTS * outcome.simulated / SECOND => {
-                format!("it has {} events", outcome.events)
+                format!("schedule has only {} events", outcome.events)
             }
             None => return,
         };
-        let text = format!("{word} {seed}: {broken}");
-        println!("FAILED {text}\n  all of it: cargo xtask sim {seed} --mode {word}");
-        sums.failures.push(text);
+        let text = format!("{mode} {seed}: {problem}");
+        println!("FAILED {text}\n  full trace: cargo xtask sim {seed} --mode {mode}");
+        totals.failures.push(text);
     }
 
-    /// Nothing is broken, nothing was reached that cannot be, and a run of all kinds that is large enough has got
-    /// everywhere.
-    fn check(&self, sums: &Sums) {
-        assert!(sums.failures.is_empty(), "{}", sums.failures.join("\n"));
-        let changed = sums.get("sum", "with a change of primary");
+    /// Asserts that no property was violated, nothing declared unreachable was reached, and a large
+    /// campaign of all kinds reached full coverage.
+    fn check(&self, totals: &Sums) {
+        assert!(totals.failures.is_empty(), "{}", totals.failures.join("\n"));
+        let changed = totals.get("sum", "with a change of primary");
         assert!(
-            changed * 10 >= sums.schedules() * 6,
+            changed * 10 >= totals.schedules() * 6,
             "only {changed} of {} schedules had a change of primary",
-            sums.schedules()
+            totals.schedules()
         );
-        let surprises = sums.coverage.surprises();
+        let surprises = totals.coverage.surprises();
         assert!(
             surprises.is_empty(),
-            "sim/reachable.rs is wrong: {surprises:#?}"
+            "sim/runner/reachable.rs is out of date: {surprises:#?}"
         );
-        let is_whole = self.kinds.len() == Kind::read("all").len() && sums.schedules() >= ENOUGH;
-        let gaps = sums.coverage.gaps();
+        let is_full_campaign = self.kinds.len() == Kind::read("all").len() && totals.schedules() >= ENOUGH;
+        let gaps = totals.coverage.gaps();
         assert!(
-            !is_whole || gaps.is_empty(),
-            "too little was visited in {} schedules: {gaps:#?}",
-            sums.schedules()
+            !is_full_campaign || gaps.is_empty(),
+            "insufficient coverage in {} schedules: {gaps:#?}",
+            totals.schedules()
         );
     }
 }
 
-/// Runs one schedule and tells everything.
+/// Runs one schedule and prints its trace.
 fn tell(kind: Kind, seed: u64, mutant: Mutant) {
     let outcome = run(kind, seed, mutant, true);
     for line in outcome.trace.iter().flatten() {
         println!("{line}");
     }
-    println!("\nwritten down:\n{}", outcome.script.text());
+    println!("\nscript:\n{}", outcome.script.text());
     assert!(
         outcome.violations.is_empty(),
         "{} {seed}: {}",
@@ -185,33 +184,33 @@ fn text(variable: &str) -> Option<String> {
 fn number(variable: &str) -> Option<u64> {
     text(variable).map(|text| {
         text.parse()
-            .unwrap_or_else(|_| panic!("{variable}: `{text}` is no number"))
+            .unwrap_or_else(|_| panic!("{variable}: `{text}` is not a number"))
     })
 }
 
-/// Of every mode, clocks that jump included; half of them in `async`.
+/// Covers every mode, including clock jumps. Half of the schedules use `async`.
 #[test]
 fn schedules_keep_every_property() {
     let campaign = Campaign::new(Kind::read("all"), 1, ENOUGH);
-    let sums = campaign.run();
-    sums.print();
-    campaign.check(&sums);
+    let totals = campaign.run();
+    totals.print();
+    campaign.check(&totals);
 }
 
-/// As many as wanted, one, or a transcript: `cargo xtask sim`.
+/// The entry point of `cargo xtask sim`.
 #[test]
-#[ignore = "as long as one wants it to be: cargo xtask sim"]
+#[ignore = "runs for as long as requested: use cargo xtask sim"]
 fn campaign() {
     if let Some(path) = text("SIM_CASE") {
-        let written = std::fs::read_to_string(&path).unwrap_or_else(|it| panic!("{path}: {it}"));
-        let (told, violations) = replay(&written);
-        println!("{told}");
+        let written = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
+        let (output, violations) = replay(&written);
+        println!("{output}");
         assert!(violations.is_empty(), "{violations:#?}");
         return;
     }
     let kinds = Kind::read(&text("SIM_MODE").unwrap_or_else(|| "all".to_owned()));
     let mutant = text("SIM_MUTANT").map(|name| {
-        Mutant::read(&name).unwrap_or_else(|| panic!("`{name}` is none of {:?}", Mutant::ALL))
+        Mutant::read(&name).unwrap_or_else(|| panic!("unknown mutant `{name}`, expected one of {:?}", Mutant::ALL))
     });
     let mutant = mutant.unwrap_or(Mutant::None);
     if let Some(seed) = number("SIM_SEED") {
@@ -227,7 +226,7 @@ fn campaign() {
     if text("SIM_OPENRAFT").is_some() {
         campaign.step = SHARE;
     }
-    let sums = campaign.run();
-    sums.print();
-    campaign.check(&sums);
+    let totals = campaign.run();
+    totals.print();
+    campaign.check(&totals);
 }

@@ -1,5 +1,7 @@
-//! Which faults a random schedule has: drawn from a generator of their own, so that the same faults, or some
-//! of them, can be written down and happen again in the same world.
+//! Generates the faults of a random schedule.
+//!
+//! Faults use a separate random number generator, so any subset of them can be recorded and
+//! replayed against the same world.
 
 use cluster_core::model::RequestKind;
 use cluster_core::model::lease::Preset;
@@ -14,33 +16,32 @@ use crate::random::Random;
 use crate::words::fault_text;
 use crate::world::{Setup, World};
 
-/// So often another fault is drawn when there is nothing to do the drawn one to.
+/// Maximum number of draws when the drawn fault does not apply.
 const TRIES: usize = 8;
 
-/// Longer than a member may be silent that takes a backup.
+/// Longer than the leader waits for an unreachable member that is taking a backup.
 const LONG: Micros = 33 * SECOND;
 
-/// Draws faults until a moment.
+/// Draws faults until a deadline.
 pub struct Chance {
     random: Random,
     until: Micros,
-    /// The longest pause between two faults.
+    /// Maximum interval between two faults.
     gap: Micros,
-    /// When the next ones are due.
+    /// When the next faults are due.
     faults: Vec<Micros>,
     jump: Option<Micros>,
     change: Option<Micros>,
-    /// Operators restore the whole cluster, and take that back. With chances of its own, so that all other schedules
-    /// are what they are without it.
+    /// When the next in-place restore, undo or confirmation is due. These have their own generator
+    /// so that they do not alter the other schedules.
     restore: Option<Micros>,
     restores: Random,
     may_be_async: bool,
-    /// Hardly anything happens but the loss of a member that is at something long: others wait for it for as long
-    /// as one leader leads.
+    /// Faults are rare, and the first one takes down a member during a long operation. The timeout
+    /// for that member expires only if the leader does not change.
     is_calm: bool,
 }
 
-/// What is due next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     Fault(usize),
@@ -50,7 +51,7 @@ enum Due {
 }
 
 impl Chance {
-    /// The faults of a schedule, from now on for so long.
+    /// Creates a generator for the period of `length` that starts at `now`.
     pub fn new(seed: u64, setup: &Setup, now: Micros, length: Micros) -> Chance {
         let mut random = Random::new(seed ^ 0xFA17);
         let first = now + random.between(100 * MS, 2 * SECOND);
@@ -71,7 +72,7 @@ impl Chance {
         }
     }
 
-    /// What the world is like meanwhile.
+    /// Draws the background conditions.
     pub fn plan(&mut self) -> Plan {
         Plan {
             apply_lag: [0, 100, 500][self.random.index(3)],
@@ -83,7 +84,7 @@ impl Chance {
 
     fn due(&self) -> Option<(Micros, Due)> {
         let faults = self.faults.iter().enumerate();
-        let faults = faults.map(|(place, at)| (*at, Due::Fault(place)));
+        let faults = faults.map(|(index, at)| (*at, Due::Fault(index)));
         let jump = self.jump.map(|at| (at, Due::Jump));
         let change = self.change.map(|at| (at, Due::Change));
         let restore = self.restore.map(|at| (at, Due::Restore));
@@ -91,17 +92,17 @@ impl Chance {
         due.filter(|(at, _)| *at < self.until)
     }
 
-    /// When the next one is due; none when there are no more.
+    /// Returns when the next fault is due, or `None` if there are no more.
     pub fn next_at(&self) -> Option<Micros> {
         self.due().map(|(at, _)| at)
     }
 
-    /// Lets happen what is due now, and says what that was.
+    /// Injects the faults that are due and returns them.
     pub fn strike(&mut self, world: &mut World) -> Vec<Fault> {
         let Some((now, due)) = self.due() else {
             return Vec::new();
         };
-        let mut struck = Vec::new();
+        let mut injected = Vec::new();
         let is_first = world.watch.faults == 0;
         for _ in 0..TRIES {
             let drawn = match due {
@@ -114,30 +115,30 @@ impl Chance {
             for fault in drawn {
                 if world.strike(&fault) {
                     let names = world.names.clone();
-                    world.say_world(|| format!("that was `{}`", fault_text(&fault, &names)));
-                    struck.push(fault);
+                    world.say_world(|| format!("injected `{}`", fault_text(&fault, &names)));
+                    injected.push(fault);
                 }
             }
-            if !struck.is_empty() {
+            if !injected.is_empty() {
                 break;
             }
         }
         match due {
-            Due::Fault(place) => {
-                world.watch.faults += u32::from(!struck.is_empty());
+            Due::Fault(index) => {
+                world.watch.faults += u32::from(!injected.is_empty());
                 if self.is_calm {
-                    self.faults[place] = now + self.random.between(12 * SECOND, 14 * SECOND);
-                    return struck;
+                    self.faults[index] = now + self.random.between(12 * SECOND, 14 * SECOND);
+                    return injected;
                 }
                 let pause = if self.random.chance(150) {
                     self.random.between(10 * MS, 300 * MS)
                 } else {
                     self.random.between(300 * MS, self.gap)
                 };
-                self.faults[place] = now + pause;
-                // What is done while a hand-over runs is the interesting part.
-                let is_asked = |it: &Fault| matches!(it.what, What::Asked(_) | What::PresetSet(_));
-                if struck.iter().any(is_asked) {
+                self.faults[index] = now + pause;
+                // Add a fault while the request or preset change is in progress.
+                let is_asked = |fault: &Fault| matches!(fault.what, What::Asked(_) | What::PresetSet(_));
+                if injected.iter().any(is_asked) {
                     self.faults
                         .push(now + self.random.between(5 * MS, 900 * MS));
                 }
@@ -148,10 +149,10 @@ impl Chance {
                 self.restore = Some(now + self.restores.between(500 * MS, 12 * SECOND));
             }
         }
-        struck
+        injected
     }
 
-    /// Mostly the primary or the leader.
+    /// Picks a node, usually the primary or the leader.
     fn victim(&mut self, world: &World) -> usize {
         let any = self.random.index(world.nodes.len());
         match self.random.below(100) {
@@ -172,19 +173,19 @@ impl Chance {
     fn fault(&mut self, world: &World) -> Vec<Fault> {
         let node = self.victim(world);
         let length = self.how_long();
-        let (what, lasts) = match self.random.below(100) {
-            // Now and then longer than what its daemon was at is waited for.
+        let (kind, lasts) = match self.random.below(100) {
+            // Occasionally outlast the timeout for the member's running operation.
             0..17 if self.random.chance(30) => (What::HostLost(node), LONG),
             0..17 => (What::HostLost(node), length),
             17..30 => (What::DaemonKilled(node), length / 2),
             30..36 => {
                 let steps = self.random.below(12) as u32;
-                // Something to do, so that there are steps.
-                let whats = [
+                // Kill PostgreSQL so that the daemon has steps to run.
+                let kinds = [
                     What::DiesAfterSteps(node, steps),
                     What::PostgresKilled(node),
                 ];
-                return whats.map(|what| Fault { what, lasts: None }).to_vec();
+                return kinds.map(|kind| Fault { what: kind, lasts: None }).to_vec();
             }
             36..45 => return for_good(What::PostgresKilled(node)),
             45..51 => (What::DaemonFrozen(node), length),
@@ -215,7 +216,7 @@ impl Chance {
             _ => return self.replacement(world, node),
         };
         let lasts = Some(lasts);
-        vec![Fault { what, lasts }]
+        vec![Fault { what: kind, lasts }]
     }
 
     fn cut(&mut self, world: &World, node: usize) -> What {
@@ -235,10 +236,10 @@ impl Chance {
         }
     }
 
-    /// An operator wants something.
+    /// Draws an operator request.
     fn request(&mut self, world: &World, member: usize) -> Fault {
         let name = world.names[member].clone();
-        let what = match self.random.below(14) {
+        let kind = match self.random.below(14) {
             0..3 => What::Asked(RequestKind::Switchover { to: None }),
             3..6 => {
                 let to = self.random.index(world.names.len());
@@ -261,28 +262,28 @@ impl Chance {
             12 => What::CalledOff,
             _ => {
                 let lasts = Some(self.how_long());
-                let what = What::Paused;
-                return Fault { what, lasts };
+                let kind = What::Paused;
+                return Fault { what: kind, lasts };
             }
         };
-        Fault { what, lasts: None }
+        Fault { what: kind, lasts: None }
     }
 
-    /// An operator restores the whole cluster, or ends that, one way or the other.
+    /// Begins an in-place restore, or undoes or confirms the open one.
     fn restoring(&mut self, world: &World) -> Fault {
         let restore = world.truth.newest().restore.as_ref();
-        let what = match restore.is_some_and(|it| it.is_open()) {
+        let kind = match restore.is_some_and(|restore| restore.is_open()) {
             false => What::RestoreAsked(self.restores.index(world.names.len())),
             true if self.restores.chance(600) => What::RestoreUndone,
             true => What::RestoreConfirmed,
         };
-        Fault { what, lasts: None }
+        Fault { what: kind, lasts: None }
     }
 
-    /// A standby takes a snapshot, or a backup, and is gone for longer than is waited for.
+    /// A standby takes a snapshot or backup and then stays down past the timeout.
     fn loss_at_work(&mut self, world: &World) -> Vec<Fault> {
         let primary = world.open_primary().unwrap_or_default();
-        // The second member has the repository.
+        // Node 1 has the repository.
         let node = if primary == 1 { 0 } else { 1 };
         let lost = Fault {
             what: What::HostLost(node),
@@ -291,21 +292,21 @@ impl Chance {
         [for_good(What::SnapshotAsked(node)), vec![lost]].concat()
     }
 
-    /// Somebody wants something that has nothing to do with who is the primary.
+    /// Draws a routine operation.
     fn chore(&mut self, world: &World, node: usize) -> Vec<Fault> {
-        let later = self.random.between(SECOND, 12 * SECOND);
-        let what = match self.random.below(10) {
+        let delay = self.random.between(SECOND, 12 * SECOND);
+        let kind = match self.random.below(10) {
             0 => What::Asked(RequestKind::RestartPending),
             1 | 2 => What::ParameterSet(["64MB", "128MB", BAD][self.random.index(3)].to_owned()),
             3 => {
                 let to = world.names[self.random.index(world.names.len())].clone();
-                What::SwitchoverAt(later, self.random.chance(500).then_some(to))
+                What::SwitchoverAt(delay, self.random.chance(500).then_some(to))
             }
-            4 => What::RestartAt(later, node, self.random.chance(500)),
+            4 => What::RestartAt(delay, node, self.random.chance(500)),
             5 | 6 => {
-                let lasts = Some(later);
-                let what = What::Maintained(self.random.index(world.nodes.len()));
-                return vec![Fault { what, lasts }];
+                let lasts = Some(delay);
+                let kind = What::Maintained(self.random.index(world.nodes.len()));
+                return vec![Fault { what: kind, lasts }];
             }
             7 => {
                 let taken = for_good(What::SnapshotAsked(node));
@@ -319,22 +320,22 @@ impl Chance {
             8 => What::Unscheduled,
             _ => What::WaitCancelled(node),
         };
-        for_good(what)
+        for_good(kind)
     }
 
-    /// A standby's host comes back with empty disks.
+    /// A standby's host returns with empty disks.
     fn replacement(&mut self, world: &World, node: usize) -> Vec<Fault> {
-        let truth = world.truth.newest();
-        let is_holder = truth
+        let state = world.truth.newest();
+        let is_holder = state
             .reign
             .as_ref()
             .is_some_and(|reign| reign.holder == world.names[node]);
-        let is_well = truth.granted().is_some_and(|reign| reign.is_activated);
-        let is_open = truth
+        let is_well = state.granted().is_some_and(|reign| reign.is_activated);
+        let is_open = state
             .members
             .values()
             .any(|member| member.joining.is_some());
-        // Another wiped one, whose replacement nobody has recorded yet, and the majority were gone.
+        // Wiping a second member before the first is replaced would lose the quorum.
         let others_up = (0..world.nodes.len())
             .all(|other| world.answers(other) && !world.nodes[other].raft.is_wiped);
         if is_holder || !is_well || is_open || !others_up || world.ready_leader() == Some(node) {
@@ -358,23 +359,23 @@ impl Chance {
             3..6 => Break::Jump(self.distance()),
             _ => Break::Jump(-self.distance()),
         };
-        let whose = match self.random.below(10) {
+        let target = match self.random.below(10) {
             0..5 => Whose::Both,
             5..7 => Whose::Daemon,
             _ => Whose::Guard,
         };
-        let what = What::Clock(node, what, whose);
+        let what = What::Clock(node, what, target);
         Fault { what, lasts: None }
     }
 
-    /// As far as a lease, as far as a suspended machine, or anything between.
+    /// Draws a clock jump, from less than a lease to a long suspend.
     fn distance(&mut self) -> i64 {
-        let most = [500 * MS, 4 * SECOND, 30 * SECOND, 3600 * SECOND];
-        let most = most[self.random.index(4)];
-        self.random.between(10 * MS, most) as i64
+        let max = [500 * MS, 4 * SECOND, 30 * SECOND, 3600 * SECOND];
+        let max = max[self.random.index(4)];
+        self.random.between(10 * MS, max) as i64
     }
 
-    /// An operator changes who confirms commits.
+    /// Draws a change to the durability settings.
     fn setting(&mut self, world: &World) -> Fault {
         let node = self.random.index(world.names.len());
         let setting = match self.random.below(12) {

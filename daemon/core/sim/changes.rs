@@ -1,4 +1,4 @@
-//! Operators who change, while everything breaks, who confirms commits: mode, k, k_min, zones, tags.
+//! Changes to the durability settings during faults: mode, `k`, `k_min`, zones and tags.
 
 use cluster_core::change::Command;
 use cluster_core::model::settings::Mode;
@@ -6,7 +6,7 @@ use cluster_core::model::{Settings, SettingsChange};
 
 use crate::world::World;
 
-/// One change of the settings. Members are meant by their place.
+/// One settings change. Members are identified by node index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Setting {
     Mode(Mode),
@@ -15,7 +15,7 @@ pub enum Setting {
     Zone(usize, Option<String>),
     NoSync(usize, bool),
     SyncPriority(usize, u32),
-    /// As in the beginning.
+    /// Revert to the initial settings.
     Back,
 }
 
@@ -35,7 +35,7 @@ impl Setting {
 }
 
 impl World {
-    /// An operator changes one of them.
+    /// Submits the change as an operator.
     pub fn change(&mut self, setting: &Setting) -> bool {
         let mut change = SettingsChange::default();
         let name = |node: &usize| self.names[*node].clone();
@@ -66,32 +66,32 @@ impl World {
         })
     }
 
-    /// What differs from the beginning, undone; the preset stays.
+    /// Returns the change that reverts everything except the preset to the initial settings.
     fn change_back(&self) -> SettingsChange {
         let settings = &self.truth.newest().settings;
-        let home = &self.home;
+        let initial = &self.home;
         let zones = self.names.iter().map(|name| {
-            let zone = home.zones.get(name).cloned();
+            let zone = initial.zones.get(name).cloned();
             (name.clone(), zone)
         });
         let own = |settings: &Settings| settings.members.keys().cloned().collect::<Vec<_>>();
         SettingsChange {
-            mode: Some(home.mode),
-            k: Some(home.k),
-            k_min: Some(home.k_min),
+            mode: Some(initial.mode),
+            k: Some(initial.k),
+            k_min: Some(initial.k_min),
             preset: None,
             zones: zones.collect(),
-            nosync: own(settings).into_iter().map(|it| (it, None)).collect(),
-            sync_priority: own(settings).into_iter().map(|it| (it, None)).collect(),
+            nosync: own(settings).into_iter().map(|member| (member, None)).collect(),
+            sync_priority: own(settings).into_iter().map(|member| (member, None)).collect(),
             ..SettingsChange::default()
         }
     }
 
-    /// After the faults: until it is as it was.
+    /// Reverts to the initial settings after the faults. Called until the change is committed.
     pub fn settle_settings(&mut self) {
         let settings = &self.truth.newest().settings;
-        let is_home = settings.durability() == self.home.durability();
-        if !is_home || settings.members != self.home.members {
+        let is_initial = settings.durability() == self.home.durability();
+        if !is_initial || settings.members != self.home.members {
             let back = self.change_back();
             self.change_settings(back);
         }

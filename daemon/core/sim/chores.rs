@@ -1,5 +1,5 @@
-//! What operators and daemons do besides keeping a primary: maintenance, schedules, snapshots, backups,
-//! parameters that need a restart. Their rules stand between the others and must not get in their way.
+//! Routine operations: maintenance, schedules, snapshots, backups and parameter changes. Their
+//! decision rules must not interfere with failover.
 
 use std::rc::Rc;
 
@@ -18,38 +18,38 @@ use crate::leader::WALL_UNIX_MS;
 use crate::network::{MS, Message, Micros, SECOND};
 use crate::world::World;
 
-/// The parameter that operators change here; it takes effect with the next start.
+/// The parameter that the simulated operator changes. It requires a restart.
 const PARAMETER: &str = "shared_buffers";
 
-/// No server starts with it.
+/// A value with which the server cannot start.
 pub const BAD: &str = "bad";
 
-/// One member's part.
+/// A member's state for routine operations.
 #[derive(Clone, Debug, Default)]
 pub struct Chores {
-    /// What its server was started with, when it is not the default.
+    /// The value the server was started with, if not the default.
     parameter: Option<String>,
-    /// It tried to start with what cannot be.
+    /// The last start rejected the configured value.
     has_refused: bool,
-    /// Commits whose wait a client gave up.
+    /// Number of commit waits cancelled by clients.
     cancelled_waits: u64,
     next: Micros,
 }
 
 impl Chores {
-    /// Its daemon counts from its start.
+    /// Resets the counters, which do not survive a daemon restart.
     pub fn forget(&mut self) {
         self.cancelled_waits = 0;
     }
 }
 
-/// The simulated wall clock, so much later.
-fn wall(now: Micros, later: Micros) -> u64 {
-    WALL_UNIX_MS + (now + later) / MS
+/// Returns the simulated wall clock time `delay` from now, in Unix milliseconds.
+fn wall(now: Micros, delay: Micros) -> u64 {
+    WALL_UNIX_MS + (now + delay) / MS
 }
 
 impl World {
-    /// Nothing is entrusted to a member for a while.
+    /// Puts a member into maintenance for the duration `lasts`.
     pub fn maintain(&mut self, node: usize, lasts: Micros) -> bool {
         self.coverage.count("fault", "maintenance");
         self.operator(Command::BeginMaintenance(Box::new(MaintenanceWish {
@@ -61,33 +61,33 @@ impl World {
         })))
     }
 
-    /// Something is to be done in a while.
-    pub fn schedule(&mut self, later: Micros, work: Work) -> bool {
+    /// Schedules an action to run after `delay`.
+    pub fn schedule(&mut self, delay: Micros, work: Work) -> bool {
         self.coverage.count("fault", "scheduled");
         let id = self.new_request();
         self.operator(Command::Schedule(Box::new(Scheduling {
             id,
             work,
             due: Due {
-                unix_ms: wall(self.now, later),
-                text: format!("in {} s", later / SECOND),
+                unix_ms: wall(self.now, delay),
+                text: format!("in {} s", delay / SECOND),
             },
             replaces: false,
             by: "operator".to_owned(),
         })))
     }
 
-    /// Takes back whatever is scheduled.
+    /// Cancels the first scheduled action.
     pub fn unschedule(&mut self) -> bool {
         let mut slots = self.truth.newest().schedules.iter();
-        let Some(slot) = slots.next().map(|it| it.work.slot()) else {
+        let Some(slot) = slots.next().map(|schedule| schedule.work.slot()) else {
             return false;
         };
         let by = "operator".to_owned();
         self.operator(Command::Unschedule { slot, by })
     }
 
-    /// A restart that is only meant for a server in this role.
+    /// Returns a restart that is conditional on the server's role.
     pub fn restart_if(member: MemberName, is_primary: bool) -> Work {
         let role = match is_primary {
             true => Role::Primary,
@@ -100,22 +100,22 @@ impl World {
         Work::Restart { member, conditions }
     }
 
-    /// A snapshot of everything, made by this member.
+    /// Requests a cluster snapshot from this member.
     pub fn take_snapshot(&mut self, node: usize) -> bool {
         self.coverage.count("fault", "snapshot");
         self.next_number += 1;
         let id = SnapshotId::from_random(u128::from(self.next_number));
         let taker = self.names[node].clone();
         let (recipients, by) = (Vec::new(), "operator".to_owned());
-        let wish = SnapshotWish {
+        let spec = SnapshotWish {
             taker,
             recipients,
             by,
         };
-        self.operator(Command::BeginSnapshot { id, wish })
+        self.operator(Command::BeginSnapshot { id, wish: spec })
     }
 
-    /// Every server gets another parameter with its next start.
+    /// Changes the parameter for all servers, effective at their next start.
     pub fn set_parameter(&mut self, value: &str) -> bool {
         self.coverage.count("fault", "parameter changed");
         let mut change = SettingsChange::default();
@@ -124,7 +124,7 @@ impl World {
         self.change_settings(change)
     }
 
-    /// A client cancels a commit that waits.
+    /// A client cancels a commit that is waiting for standbys.
     pub fn cancel_wait(&mut self, node: usize) -> bool {
         let host = &mut self.nodes[node];
         let is_waited = host.postgres.commits.is_some();
@@ -135,45 +135,45 @@ impl World {
         is_waited
     }
 
-    /// Its server starts with what is set now, if it can.
+    /// Applies the configured value at server start, if it is valid.
     pub fn read_parameters(&mut self, node: usize) {
         let state = Rc::clone(self.state_of(node));
         let wanted = state.settings.parameters.get(PARAMETER);
-        let chores = &mut self.nodes[node].chores;
-        chores.has_refused = wanted.is_some_and(|value| value == BAD);
-        if !chores.has_refused {
-            chores.parameter = wanted.cloned();
+        let operations = &mut self.nodes[node].chores;
+        operations.has_refused = wanted.is_some_and(|value| value == BAD);
+        if !operations.has_refused {
+            operations.parameter = wanted.cloned();
         }
     }
 
-    /// What a member tells of all this.
+    /// Adds the status of routine operations to a health report.
     pub fn add_health(&self, node: usize, postgres: &PostgresStatus, health: &mut Health) {
         let started = match postgres {
             PostgresStatus::Standby(standby) => standby.started_unix_ms,
             PostgresStatus::Primary(primary) => primary.started_unix_ms,
             _ => return,
         };
-        let chores = &self.nodes[node].chores;
-        // One member has a repository: now and then nobody can take a backup.
+        let operations = &self.nodes[node].chores;
+        // Only one member has a repository, so at times no member can take a backup.
         health.has_repository = self.has_backups && node == 1;
         health.commits_watched = self.nodes[node].postgres.commits.is_some();
-        health.cancelled_waits = chores.cancelled_waits;
+        health.cancelled_waits = operations.cancelled_waits;
         let wanted = self.state_of(node).settings.parameters.get(PARAMETER);
         let mut pending = health.pending_restart.take().unwrap_or_default();
         pending.of_unix_ms = started;
-        if wanted != chores.parameter.as_ref() {
-            let value = |it: Option<&String>| it.cloned().unwrap_or_default();
+        if wanted != operations.parameter.as_ref() {
+            let value = |text: Option<&String>| text.cloned().unwrap_or_default();
             pending.what.push(PendingRestart {
                 name: PARAMETER.to_owned(),
-                from: value(chores.parameter.as_ref()),
+                from: value(operations.parameter.as_ref()),
                 to: value(wanted),
                 is_held: false,
             });
-            health.refusal = chores.has_refused.then(|| Refusal {
+            health.refusal = operations.has_refused.then(|| Refusal {
                 parameters: vec![RefusedParameter {
                     name: PARAMETER.to_owned(),
                     wanted: Some(BAD.to_owned()),
-                    kept: chores.parameter.clone(),
+                    kept: operations.parameter.clone(),
                 }],
                 why: "invalid value".to_owned(),
             });
@@ -181,7 +181,7 @@ impl World {
         health.pending_restart = Some(pending);
     }
 
-    /// A daemon goes on with what it was asked for, once a second.
+    /// Advances the daemon's operations, once per second.
     pub fn do_chores(&mut self, node: usize) {
         let host = &mut self.nodes[node];
         let Some(leader) = host.raft.leader.filter(|_| host.chores.next <= self.now) else {
@@ -189,13 +189,13 @@ impl World {
         };
         host.chores.next = self.now + SECOND;
         let state = Rc::clone(self.state_of(node));
-        let told = [
+        let commands = [
             self.of_backups(node, &state),
             self.of_catalogue(node, &state),
             self.of_snapshots(node, &state),
             self.of_restores(node, &state),
         ];
-        for command in told.into_iter().flatten().map(Box::new) {
+        for command in commands.into_iter().flatten().map(Box::new) {
             self.send(node, leader, Message::Tell { command });
         }
     }
@@ -224,14 +224,14 @@ impl World {
         })
     }
 
-    /// Whoever took a backup tells what it is.
+    /// The member that took a backup adds it to the catalog.
     fn of_catalogue(&self, node: usize, state: &ClusterState) -> Option<Command> {
         let run = state.stored_backup()?;
         let (_, outcome) = run.ended()?;
         let BackupOutcome::Stored { id, bytes } = outcome else {
             return None;
         };
-        let is_known = state.catalogue.iter().any(|it| it.id == *id);
+        let is_known = state.catalogue.iter().any(|backup| backup.id == *id);
         let is_mine = run.taker == self.names[node];
         (is_mine && !is_known).then(|| Command::TellBackups {
             stored: vec![CataloguedBackup {
@@ -253,7 +253,7 @@ impl World {
 
     fn of_snapshots(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
         let member = self.names[node].clone();
-        let (id, snapshot) = state.snapshots.iter().max_by_key(|(_, it)| it.index)?;
+        let (id, snapshot) = state.snapshots.iter().max_by_key(|(_, entry)| entry.index)?;
         let id = id.clone();
         let data = self.nodes[node].postgres.data.as_ref();
         if !snapshot.is_open() {
@@ -290,26 +290,26 @@ impl World {
         match self.random.below(10) {
             0..4 => Some(Command::CompleteSnapshot { id, member, file }),
             4 => {
-                let why = "no room".to_owned();
+                let why = "no disk space".to_owned();
                 Some(Command::FailSnapshot { id, why })
             }
             _ => None,
         }
     }
 
-    /// After the faults: nobody wants anything more.
+    /// Cancels the remaining operations after the faults.
     pub fn end_chores(&mut self) {
-        let truth = Rc::clone(self.truth.newest());
+        let state = Rc::clone(self.truth.newest());
         self.unschedule();
-        if let Some(member) = truth.maintenance.keys().next().cloned() {
+        if let Some(member) = state.maintenance.keys().next().cloned() {
             let by = "operator".to_owned();
             self.operator(Command::EndMaintenance { member, by });
         }
-        // Each member waits until the one before has proven itself: that takes minutes.
-        let open = truth.open_requests();
+        // A rolling restart waits for each member to stream again, which can take minutes.
+        let open = state.open_requests();
         let roll = open
             .iter()
-            .find(|it| it.kind == RequestKind::RestartPending);
+            .find(|request| request.kind == RequestKind::RestartPending);
         if let Some(id) = roll.map(|roll| roll.id.clone()) {
             let why = "cancelled by operator".to_owned();
             let outcome = RequestOutcome::Failed { why };

@@ -1,9 +1,8 @@
-//! A host's clock and, where nothing is promised of clocks, what happens to it: jumps ahead and back,
-//! half and double rates, the guard's clock apart from its daemon's, timers that ring early or late.
+//! Host clocks and clock faults: jumps in both directions, half to double rate, skew between guard
+//! and daemon, and timers that fire early or late.
 //!
-//! Source: hazards 7, S3: with clocks outside the assumptions still S5 to S8. The one surprise: a clock
-//! is mended by catching up with the latest it ever showed; one that is behind has stopped for ever
-//! what was begun before.
+//! Durability (S5 to S8) must hold even with faulty clocks. A repair advances a clock to the
+//! highest value it has shown, because a clock left behind would stall timers started earlier.
 
 use std::time::Duration;
 
@@ -12,21 +11,21 @@ use cluster_core::model::lease::Moment;
 use crate::network::{Micros, SECOND};
 use crate::world::{Node, World};
 
-/// A timer that a step back would stop for longer rings after so long.
+/// Maximum delay that a backward jump adds to a timer.
 const LONGEST_WAIT: i64 = 10 * SECOND as i64;
 
-/// One clock: its own zero, its own rate.
+/// A clock with its own origin and rate.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// Real time of the last break.
+    /// Real time of the last jump or rate change.
     since: Micros,
-    /// What it showed right after it.
+    /// The reading at `since`.
     shown: Micros,
-    /// Ticks a real second now, in millionths.
+    /// Current rate, in microseconds per real second.
     rate: u64,
-    /// The rate it is made for.
+    /// The rate without faults.
     good_rate: u64,
-    /// The latest it showed before any break.
+    /// The highest reading before any fault.
     latest: Micros,
 }
 
@@ -53,7 +52,7 @@ impl Clock {
         Moment(Duration::from_micros(self.at(now)))
     }
 
-    /// The first real time at which the clock shows at least `moment`, as far as it knows.
+    /// Returns the earliest real time at which the clock reaches `moment`, at its current rate.
     pub fn real(&self, moment: Moment) -> Micros {
         let ahead = (moment.0.as_micros() as u64).saturating_sub(self.shown);
         self.since + (ahead * 1_000_000).div_ceil(self.rate)
@@ -70,7 +69,7 @@ impl Clock {
         self.rate = rate;
     }
 
-    /// Runs as it should, from the latest that it or `other` showed.
+    /// Returns the clock at its normal rate, set to the highest reading of itself or `other`.
     fn mended(mut self, now: Micros, mut other: Clock) -> Clock {
         other.run_at(now, other.good_rate);
         self.run_at(now, self.good_rate);
@@ -80,16 +79,16 @@ impl Clock {
     }
 }
 
-/// What happens to a host's clocks.
+/// A clock fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Break {
-    /// So many microseconds ahead, or back.
+    /// A jump by this many microseconds; negative is backward.
     Jump(i64),
-    /// So many millionths of a second in a real one.
+    /// A new rate, in microseconds per real second.
     Rate(u64),
 }
 
-/// Which of a host's clocks.
+/// Which of a host's clocks a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whose {
     Both,
@@ -97,7 +96,7 @@ pub enum Whose {
     Guard,
 }
 
-/// What of a daemon waits for a time.
+/// Returns the daemon's timers.
 fn timers(host: &mut Node) -> [&mut Micros; 9] {
     [
         &mut host.raft.last_heard,
@@ -113,12 +112,12 @@ fn timers(host: &mut Node) -> [&mut Micros; 9] {
 }
 
 impl World {
-    /// A host's clocks do what no clock should.
-    pub fn break_clocks(&mut self, node: usize, what: Break, whose: Whose) -> bool {
+    /// Injects a clock fault.
+    pub fn break_clocks(&mut self, node: usize, fault: Break, target: Whose) -> bool {
         self.watch.jumps += 1;
         self.coverage.count(
             "fault",
-            match what {
+            match fault {
                 Break::Jump(by) if by < 0 => "clock jumps back",
                 Break::Jump(_) => "clock jumps ahead",
                 Break::Rate(_) => "clock changes its rate",
@@ -127,36 +126,36 @@ impl World {
         let now = self.now;
         let host = &mut self.nodes[node];
         let mut clocks = Vec::new();
-        if whose != Whose::Guard {
+        if target != Whose::Guard {
             clocks.push(&mut host.clock);
         }
-        if whose != Whose::Daemon {
+        if target != Whose::Daemon {
             clocks.push(&mut host.guard_clock);
         }
         for clock in clocks {
-            match what {
+            match fault {
                 Break::Jump(by) => clock.jump(now, by),
                 Break::Rate(rate) => clock.run_at(now, rate),
             }
         }
-        if let (true, Break::Jump(by)) = (whose != Whose::Guard, what) {
+        if let (true, Break::Jump(by)) = (target != Whose::Guard, fault) {
             self.shift_timers(node, by);
         }
         true
     }
 
-    /// What waits for a time of day rings early or late: elections, heartbeats, renewals, loops.
+    /// Shifts the election, heartbeat, renewal and loop timers after a clock jump.
     fn shift_timers(&mut self, node: usize, by: i64) {
-        let later = by.saturating_neg().min(LONGEST_WAIT);
+        let delay = by.saturating_neg().min(LONGEST_WAIT);
         let now = self.now;
         let host = &mut self.nodes[node];
         for timer in timers(host) {
-            *timer = timer.saturating_add_signed(later);
+            *timer = timer.saturating_add_signed(delay);
         }
         host.raft.quorum_at = host.raft.quorum_at.min(now);
     }
 
-    /// Every clock works again.
+    /// Repairs all clocks.
     pub fn mend_clocks(&mut self) {
         let now = self.now;
         for host in self.nodes.iter_mut().filter(|_| self.kind.jumps) {

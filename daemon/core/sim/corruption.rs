@@ -86,7 +86,7 @@ impl World {
         }
     }
 
-    /// Scrubs every member, then damages `nodes`. Only the first of them notices.
+    /// Scrubs every member, then damages `nodes`. Only the first of them detects the damage.
     fn corrupt(&mut self, nodes: &[usize], policy: CorruptionPolicy) {
         // A failed observation cancels a switchover.
         self.plan.is_clear_sighted = true;

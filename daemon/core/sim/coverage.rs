@@ -1,19 +1,20 @@
-//! How often each rule, reason, action, command, transition and hazard occurred: a simulation that never gets
-//! there proves nothing. What there is, and what cannot be reached, is in `reachable.rs`.
+//! Counts how often each rule, reason, action, command, transition and hazard occurs.
+//! `reachable.rs` lists what must occur and what cannot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::random::Random;
 use crate::reachable::{ELSEWHERE, GROUPS, Group, HAZARDS};
 
-/// What is counted: its kind, its name, and for a transition where it leads.
+/// Kind, name and, for a transition, the target state.
 type Key = (&'static str, &'static str, &'static str);
 
 /// Counts by kind and name.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
     counts: BTreeMap<Key, u64>,
-    /// The same, not summed up yet, by where the name lies: counting is the hottest thing here.
+    /// Counts not yet merged into `counts`. Keys are compared by address, because counting is the
+    /// hottest path of the simulation.
     fresh: Vec<(Key, u64)>,
 }
 
@@ -22,7 +23,7 @@ impl Coverage {
         self.passed(kind, name, "");
     }
 
-    /// Something has gone from one stage to another.
+    /// Counts a transition.
     pub fn passed(&mut self, kind: &'static str, from: &'static str, to: &'static str) {
         let same = |((known_kind, known, other), _): &(Key, u64)| {
             std::ptr::eq(*known, from)
@@ -30,18 +31,18 @@ impl Coverage {
                 && std::ptr::eq(*known_kind, kind)
         };
         match self.fresh.iter().position(same) {
-            Some(place) => {
-                self.fresh[place].1 += 1;
-                // The often counted ones move to the front.
-                if place > 0 {
-                    self.fresh.swap(place, place / 2);
+            Some(index) => {
+                self.fresh[index].1 += 1;
+                // Move frequent keys toward the front.
+                if index > 0 {
+                    self.fresh.swap(index, index / 2);
                 }
             }
             None => self.fresh.push(((kind, from, to), 1)),
         }
     }
 
-    /// Of the names and counts, in whatever order they were counted.
+    /// Returns a digest of the keys and counts, independent of the order of counting.
     pub fn digest(&self) -> u64 {
         let mut summed = Coverage::default();
         summed.add(self);
@@ -80,37 +81,38 @@ impl Coverage {
         *known = known.wrapping_add(number);
     }
 
-    /// Each count as a line.
+    /// Returns one tab-separated line per count.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         let counts = self.counts.iter();
         counts.map(|((kind, name, to), count)| format!("{kind}\t{name}\t{to}\t{count}\n"))
     }
 
-    /// What was visited although a table says that it cannot be, and entries of that table that name nothing.
+    /// Returns the errors in `reachable.rs`: entries that were reached although declared
+    /// unreachable, that no longer exist, or that are missing.
     pub fn surprises(&self) -> Vec<String> {
         let mut found = Vec::new();
         let mut all: BTreeSet<Key> = BTreeSet::new();
         for group in GROUPS {
             all.extend((group.all)());
         }
-        for (key, why) in ELSEWHERE {
+        for (key, reason) in ELSEWHERE {
             if !all.contains(key) {
-                found.push(format!("{} is no {} any more", told(key), key.0));
+                found.push(format!("{} is no longer a known {}", told(key), key.0));
             }
             if self.get(*key) > 0 {
-                found.push(format!("{} {} was reached: {why}", key.0, told(key)));
+                found.push(format!("{} {} was reached: {reason}", key.0, told(key)));
             }
         }
-        let is_closed = |kind: &str| GROUPS.iter().any(|it| it.is_closed && it.kind == kind);
+        let is_closed = |kind: &str| GROUPS.iter().any(|group| group.is_closed && group.kind == kind);
         let unknown = self
             .counts
             .keys()
             .filter(|key| is_closed(key.0) && !all.contains(*key));
-        found.extend(unknown.map(|key| format!("{} {} was thought impossible", key.0, told(key))));
+        found.extend(unknown.map(|key| format!("{} {} was reached but is not listed", key.0, told(key))));
         found
     }
 
-    /// What can be visited and never was.
+    /// Returns the reachable entries that were never visited.
     fn missing(&self, group: &Group) -> Vec<String> {
         let all = (group.all)().into_iter();
         let missing = all.filter(|key| self.get(*key) == 0 && !is_elsewhere(key));
@@ -119,21 +121,21 @@ impl Coverage {
             .collect()
     }
 
-    /// Groups of which too little was visited, each with what is missing.
+    /// Returns the groups with insufficient coverage, each with its missing entries.
     pub fn gaps(&self) -> Vec<String> {
         let mut gaps = Vec::new();
         for group in GROUPS {
             let all = (group.all)();
-            let can = all.iter().filter(|key| !is_elsewhere(key)).count() as u64;
+            let reachable = all.iter().filter(|key| !is_elsewhere(key)).count() as u64;
             let missing = self.missing(group);
-            if (can - missing.len() as u64) * 100 < can * group.least {
+            if (reachable - missing.len() as u64) * 100 < reachable * group.least {
                 gaps.push(format!("{}: {}", group.title, missing.join(", ")));
             }
         }
         gaps
     }
 
-    /// Every count, then a line for each group, and what was not visited.
+    /// Prints all counts, a summary per group, and the entries that were not visited.
     pub fn print(&self) {
         let mut last = "";
         for (key, count) in &self.counts {
@@ -143,12 +145,12 @@ impl Coverage {
             }
             println!("    {count:>12}  {}", told(key));
         }
-        println!("\n  visited                 of   share  out of reach here");
+        println!("\n  visited                 of   share  unreachable");
         for group in GROUPS {
             self.print_group(group);
         }
-        for (key, why) in ELSEWHERE {
-            println!("  out of reach: {} {}: {why}", key.0, told(key));
+        for (key, reason) in ELSEWHERE {
+            println!("  unreachable: {} {}: {reason}", key.0, told(key));
         }
         for text in GROUPS.iter().flat_map(|group| self.missing(group)) {
             println!("  never visited: {text}");
@@ -158,9 +160,9 @@ impl Coverage {
     fn print_group(&self, group: &Group) {
         let all = (group.all)();
         let visited = all.iter().filter(|key| self.get(**key) > 0).count();
-        let elsewhere = all.iter().filter(|key| is_elsewhere(key)).count();
+        let unreachable_count = all.iter().filter(|key| is_elsewhere(key)).count();
         println!(
-            "  {:<20} {visited:>3} {:>3} {:>5.1} %  {elsewhere}",
+            "  {:<20} {visited:>3} {:>3} {:>5.1} %  {unreachable_count}",
             group.title,
             all.len(),
             100.0 * visited as f64 / all.len() as f64
@@ -172,7 +174,7 @@ fn is_elsewhere(key: &Key) -> bool {
     ELSEWHERE.iter().any(|(known, _)| known == key)
 }
 
-/// The name, or from where to where.
+/// Formats a name or a transition.
 fn told((_, name, to): &Key) -> String {
     match *to {
         "" => (*name).to_owned(),

@@ -37,26 +37,26 @@ pub fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize))
 }
 
 impl World {
-    pub fn inject(&mut self, what: What) {
-        assert!(self.strike(&Fault { what, lasts: None }) || !self.violations.is_empty());
+    pub fn inject(&mut self, kind: What) {
+        assert!(self.strike(&Fault { what: kind, lasts: None }) || !self.violations.is_empty());
     }
 
-    pub fn within(&mut self, limit: Micros, what: &str, holds: impl Fn(&World) -> bool) {
+    pub fn within(&mut self, limit: Micros, expectation: &str, holds: impl Fn(&World) -> bool) {
         let end = self.now + limit;
         while self.violations.is_empty() && !holds(self) {
             self.run_until(self.now + 50 * MS);
             if self.now > end {
-                self.violated(&format!("not within {} ms: {what}", limit / MS));
+                self.violated(&format!("not within {} ms: {expectation}", limit / MS));
             }
         }
     }
 
-    pub fn throughout(&mut self, duration: Micros, what: &str, holds: impl Fn(&World) -> bool) {
+    pub fn throughout(&mut self, duration: Micros, expectation: &str, holds: impl Fn(&World) -> bool) {
         let end = self.now + duration;
         while self.violations.is_empty() && self.now < end {
             self.run_until(self.now + 50 * MS);
             if !holds(self) {
-                self.violated(&format!("no longer true: {what}"));
+                self.violated(&format!("no longer true: {expectation}"));
             }
         }
     }
@@ -183,7 +183,7 @@ fn during_a_pause_only_an_expired_lease_is_undone() {
         world.inject(What::CutOff(primary));
         world.run_until(world.now + 2 * LEASE);
         world.network.heal();
-        world.within(15 * SECOND, "it resumes after a partition", serves);
+        world.within(15 * SECOND, "the primary resumes after a partition", serves);
         world.run_until(world.now + SECOND);
         world.inject(What::PostgresKilled(primary));
         world.throughout(3 * LEASE, "stopped servers stay stopped", |world| {

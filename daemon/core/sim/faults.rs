@@ -1,5 +1,5 @@
-//! What goes wrong, to whom and for how long; every fault is cured in the end. Who chooses is elsewhere:
-//! chance (`chance.rs`) or a written case (`transcripts.rs`, in the words of `words.rs`).
+//! Faults and operator actions, and their injection. They come from the random generator or from a
+//! transcript, and all of them are repaired at the end of a schedule.
 
 use cluster_core::change::Command;
 use cluster_core::model::lease::Preset;
@@ -12,20 +12,20 @@ use crate::network::{MS, Micros, SECOND};
 use crate::postgres::{Postgres, Process};
 use crate::world::{Event, World};
 
-/// What the world is like besides single faults.
+/// Background conditions of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Applying lags in so many of 1000 turns.
+    /// Probability that applying the log lags in a turn, per mille.
     pub apply_lag: u64,
-    /// Looking at PostgreSQL never fails.
+    /// Observing PostgreSQL never fails.
     pub is_clear_sighted: bool,
-    /// A directory is unusable after a host's restart, per mille.
+    /// Probability that a data directory is unusable after a reboot, per mille.
     pub damage: u64,
-    /// How much clients write.
+    /// Upper bound of client writes per tick, in units of 8 bytes.
     pub writes: u64,
 }
 
-/// What is so before the faults and after them.
+/// The conditions before and after the faults.
 pub const CALM: Plan = Plan {
     apply_lag: 0,
     is_clear_sighted: false,
@@ -33,71 +33,71 @@ pub const CALM: Plan = Plan {
     writes: 100,
 };
 
-/// One thing that goes wrong, or that somebody does.
+/// A fault or operator action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub what: What,
-    /// Cured by itself after so long; none: for good.
+    /// Time until the fault is repaired, or `None` if it is permanent.
     pub lasts: Option<Micros>,
 }
 
-/// Members are meant by their place.
+/// The kind of a fault. Members are identified by node index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
     HostLost(usize),
     HostFrozen(usize),
     DaemonKilled(usize),
     DaemonFrozen(usize),
-    /// Its daemon dies after so many steps of actions.
+    /// The daemon crashes after this many action steps.
     DiesAfterSteps(usize, u32),
     PostgresKilled(usize),
-    /// It answers nothing.
+    /// PostgreSQL stops responding.
     PostgresWedged(usize),
     StorageStuck(usize),
-    /// Somebody runs `pg_ctl start`.
+    /// An operator runs `pg_ctl start`.
     ForeignStart(usize),
-    /// The host comes back with empty disks.
+    /// The host returns with empty disks.
     Wiped(usize),
     CutOff(usize),
-    /// Hears nobody.
+    /// All incoming links are cut.
     Deaf(usize),
-    /// Is heard by nobody.
+    /// All outgoing links are cut.
     Mute(usize),
     LinkCut(usize, usize),
-    /// From the first to the second only.
+    /// Only the link from the first member to the second is cut.
     OneWayCut(usize, usize),
-    /// A group for each member.
+    /// A partition, given as the group of each member.
     Split(Vec<u8>),
-    /// The longest delay, and how many of 1000 messages are lost.
+    /// The maximum delay, and the message loss per mille.
     SlowNetwork(Micros, u64),
     Clock(usize, Break, Whose),
     Asked(RequestKind),
     CalledOff,
     Paused,
     Replaced(usize),
-    /// An operator forgets a member; it comes back as a new one.
+    /// An operator removes a member, which later joins as a new one.
     Removed(usize),
     PresetSet(Preset),
     Changed(Setting),
-    /// Nothing is entrusted to it for a while.
+    /// The member is put into maintenance.
     Maintained(usize),
-    /// In so long, to whom.
+    /// A scheduled switchover: delay and target.
     SwitchoverAt(Micros, Option<MemberName>),
-    /// In so long, if it is the primary then, or if it is not.
+    /// A scheduled restart: delay, member, and whether it must be the primary or a replica.
     RestartAt(Micros, usize, bool),
     Unscheduled,
     SnapshotAsked(usize),
     ParameterSet(String),
-    /// A client gives the wait of a commit up.
+    /// A client cancels a commit that is waiting for standbys.
     WaitCancelled(usize),
-    /// The whole cluster is put back to an earlier moment, by a copy that this member makes.
+    /// An in-place restore, with the copy prepared by this member.
     RestoreAsked(usize),
     RestoreUndone,
     RestoreConfirmed,
 }
 
 impl What {
-    /// Somebody asks the leader for it.
+    /// Whether this is an operator command, which needs a leader.
     fn is_of_operators(&self) -> bool {
         match self {
             What::HostLost(_)
@@ -140,7 +140,7 @@ impl What {
 }
 
 impl World {
-    /// Does it; false when there was nothing to do it to: then nothing at all has happened.
+    /// Injects a fault. Returns false, with no effect, if the fault does not apply.
     pub fn strike(&mut self, fault: &Fault) -> bool {
         let lasts = fault.lasts;
         if fault.what.is_of_operators() && self.ready_leader().is_none() {
@@ -168,7 +168,7 @@ impl World {
             | What::OneWayCut(..)
             | What::Split(_)
             | What::SlowNetwork(..) => self.harm_network(&fault.what, lasts),
-            What::Clock(node, what, whose) => self.break_clocks(*node, *what, *whose),
+            What::Clock(node, clock_fault, target) => self.break_clocks(*node, *clock_fault, *target),
             What::Asked(kind) => self.ask(kind.clone()),
             What::CalledOff => self.call_off(),
             What::Paused => {
@@ -185,13 +185,13 @@ impl World {
             }
             What::Changed(setting) => self.change(setting),
             What::Maintained(node) => self.maintain(*node, lasts.unwrap_or(SECOND)),
-            What::SwitchoverAt(later, to) => {
+            What::SwitchoverAt(delay, to) => {
                 let (from, to) = (None, to.clone());
-                self.schedule(*later, Work::Switchover { from, to })
+                self.schedule(*delay, Work::Switchover { from, to })
             }
-            What::RestartAt(later, node, is_primary) => {
+            What::RestartAt(delay, node, is_primary) => {
                 let work = World::restart_if(self.names[*node].clone(), *is_primary);
-                self.schedule(*later, work)
+                self.schedule(*delay, work)
             }
             What::Unscheduled => self.unschedule(),
             What::SnapshotAsked(node) => self.take_snapshot(*node),
@@ -209,7 +209,7 @@ impl World {
         }
     }
 
-    /// Everything works again.
+    /// Repairs all faults.
     pub fn end_faults(&mut self) {
         self.say_world(|| "the faults end".to_owned());
         self.plan = CALM;
@@ -283,10 +283,10 @@ impl World {
         true
     }
 
-    fn harm_network(&mut self, what: &What, lasts: Option<Micros>) -> bool {
+    fn harm_network(&mut self, kind: &What, lasts: Option<Micros>) -> bool {
         let count = self.nodes.len();
         let network = &mut self.network;
-        let name = match what {
+        let name = match kind {
             What::CutOff(node) => {
                 let groups: Vec<u8> = (0..count).map(|other| u8::from(other == *node)).collect();
                 network.split(&groups);
@@ -332,7 +332,7 @@ impl World {
         }
         postgres.wedged_since = Some(now);
         self.coverage.count("fault", "PostgreSQL wedged");
-        self.say(node, || "PostgreSQL answers nothing".to_owned());
+        self.say(node, || "PostgreSQL stops responding".to_owned());
         self.cure(lasts, Event::Unwedge { node });
         true
     }
@@ -340,7 +340,7 @@ impl World {
     fn stick_storage(&mut self, node: usize, lasts: Option<Micros>) -> bool {
         self.coverage.count("fault", "storage stuck");
         self.nodes[node].storage_stuck = Some(self.now);
-        self.say(node, || "storage takes no writes".to_owned());
+        self.say(node, || "storage blocks writes".to_owned());
         self.cure(lasts, Event::StorageWorks { node });
         true
     }
@@ -348,7 +348,7 @@ impl World {
     fn foreign_start(&mut self, node: usize) -> bool {
         let ready = self.now + 100 * MS;
         let host = &mut self.nodes[node];
-        let may = host.host_up
+        let can_start = host.host_up
             && !host.host_frozen
             && host.postgres.set_is_empty()
             && host.durable.marker.is_none()
@@ -357,12 +357,12 @@ impl World {
                 .data
                 .as_ref()
                 .is_some_and(|data| data.has_signal);
-        if may {
+        if can_start {
             host.postgres.start(ready);
             host.postgres.is_foreign = true;
             self.coverage.count("fault", "foreign start");
         }
-        may
+        can_start
     }
 
     pub fn new_request(&mut self) -> RequestId {
@@ -370,7 +370,7 @@ impl World {
         RequestId(format!("r{}", self.next_number))
     }
 
-    /// An operator wants something.
+    /// Submits an operator request.
     fn ask(&mut self, kind: RequestKind) -> bool {
         self.coverage.count("fault", kind.verb());
         self.may_lower(&kind);
@@ -383,7 +383,7 @@ impl World {
         let Some(id) = newest.moving_request().map(|request| request.id.clone()) else {
             return false;
         };
-        self.coverage.count("fault", "called off");
+        self.coverage.count("fault", "request cancelled");
         let outcome = RequestOutcome::Failed {
             why: "cancelled by operator".to_owned(),
         };
@@ -413,21 +413,21 @@ impl World {
     fn wipe(&mut self, node: usize, lasts: Option<Micros>) -> bool {
         self.coverage.count("fault", "host wiped");
         self.crash_host(node);
-        self.say(node, || "comes back with empty disks".to_owned());
+        self.say(node, || "returns with empty disks".to_owned());
         let host = &mut self.nodes[node];
         host.raft = crate::raft::RaftNode {
             is_wiped: true,
             ..Default::default()
         };
         host.raft.last_heard = self.now;
-        if let Some(library) = &mut self.library {
-            library.wipe(node);
+        if let Some(real_raft) = &mut self.library {
+            real_raft.wipe(node);
         }
         host.durable = Default::default();
         host.postgres = Postgres::empty();
         host.postgres.process = Process::None;
-        let away = lasts.unwrap_or_else(|| self.random.between(500 * MS, 3 * SECOND));
-        self.after(away, Event::StartHost { node });
+        let downtime = lasts.unwrap_or_else(|| self.random.between(500 * MS, 3 * SECOND));
+        self.after(downtime, Event::StartHost { node });
         true
     }
 }

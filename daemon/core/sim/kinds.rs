@@ -1,5 +1,4 @@
-//! The kinds of schedules: who confirms commits, and whether clocks may be trusted; and the cluster
-//! that a schedule's number makes.
+//! Schedule kinds (durability mode and clock faults), and the cluster setup derived from a seed.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +9,11 @@ use cluster_core::model::settings::Mode;
 use crate::random::Random;
 use crate::world::Setup;
 
-/// What a schedule is about.
+/// The durability mode of a schedule, and whether its clocks are faulty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind {
     pub mode: Mode,
-    /// Clocks jump, and run at half or double rate. What rests on clocks is not checked then.
+    /// Clocks jump and run at half to double rate. Properties that rely on clocks are not checked.
     pub jumps: bool,
 }
 
@@ -29,7 +28,7 @@ impl Kind {
         Kind { mode, jumps }
     }
 
-    /// As `--mode` takes it.
+    /// Returns the name that `--mode` accepts.
     pub fn word(self) -> &'static str {
         match (self.mode, self.jumps) {
             (Mode::Async, _) => "async",
@@ -40,16 +39,16 @@ impl Kind {
         }
     }
 
-    /// The kinds a word stands for; a schedule has the one of its number.
-    pub fn read(word: &str) -> Vec<Kind> {
-        match word {
+    /// Parses a `--mode` value into kinds. A schedule's seed selects one of them.
+    pub fn read(name: &str) -> Vec<Kind> {
+        match name {
             "async" => vec![Kind::ASYNC],
             "sync" => vec![Kind::SYNC],
             "strict" => vec![Kind::STRICT],
             "sync-jumps" => vec![Kind::SYNC_JUMPS],
             "strict-jumps" => vec![Kind::STRICT_JUMPS],
             "jumps" => vec![Kind::SYNC_JUMPS, Kind::STRICT_JUMPS],
-            // Half of them in `async`.
+            // Half of the schedules use `async`.
             "all" => {
                 let others = Kind::read("mixed").into_iter();
                 others.flat_map(|other| [Kind::ASYNC, other]).collect()
@@ -61,13 +60,14 @@ impl Kind {
                 Kind::STRICT_JUMPS,
             ],
             _ => panic!(
-                "`{word}` is no mode (async, sync, strict, sync-jumps, strict-jumps, jumps, mixed or all)"
+                "unknown mode `{name}`, expected async, sync, strict, sync-jumps, \
+                 strict-jumps, jumps, mixed or all"
             ),
         }
     }
 }
 
-/// The cluster of a schedule.
+/// Draws the cluster setup of a schedule.
 pub fn setup_of(kind: Kind, seed: u64, random: &mut Random) -> Setup {
     let mut setup = async_setup(random);
     if kind != Kind::ASYNC {
@@ -94,7 +94,7 @@ fn async_setup(random: &mut Random) -> Setup {
     if random.chance(150) {
         tags[random.index(databases)].failover_priority = Some(5);
     }
-    let brings = match random.below(20) {
+    let with_data = match random.below(20) {
         0 => 1,
         1 => 2,
         _ => 0,
@@ -105,13 +105,14 @@ fn async_setup(random: &mut Random) -> Setup {
         has_witness,
         preset,
         tags,
-        brings,
+        brings: with_data,
         has_backups,
         ..Setup::default()
     }
 }
 
-/// Who confirms commits. A generator of its own: the same seed makes the same cluster in `async`.
+/// Draws the durability settings. Uses a separate generator, so that a seed yields the same cluster
+/// as in `async` mode.
 fn confirm(kind: Kind, seed: u64, setup: &mut Setup) {
     let mut random = Random::new(seed ^ 0xC0FF);
     let is_large = setup.databases > 3;
@@ -126,7 +127,7 @@ fn confirm(kind: Kind, seed: u64, setup: &mut Setup) {
     }
     if is_large && random.chance(300) {
         setup.zones = (0..setup.databases)
-            .map(|place| (place, random.below(2) as u8))
+            .map(|index| (index, random.below(2) as u8))
             .collect::<BTreeMap<usize, u8>>();
     }
     if is_large && random.chance(200) {

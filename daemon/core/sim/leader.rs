@@ -1,5 +1,5 @@
-//! The Raft leader's loop and its side of the lease: rounds, confirmations, and whatever
-//! `decide_cluster` says.
+//! The leader loop and the leader's side of the lease: confirmation rounds and the verdicts of
+//! `decide_cluster`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -17,16 +17,16 @@ use crate::mistakes::Mutant;
 use crate::network::{MS, Message, Micros};
 use crate::world::{Round, TICK, World};
 
-/// What the wall clock of every leader shows when a simulation begins, Unix milliseconds.
+/// The wall clock of every leader at the start of a simulation, in Unix milliseconds.
 pub const WALL_UNIX_MS: u64 = 1_795_000_000_000;
 
-/// The leader looks so often when nothing happens, as the real one does.
+/// Decision interval of an idle leader, as in the daemon.
 const CALM: Micros = 250 * MS;
-/// The same while something is under way; the real one does not even wait for news.
+/// Decision interval while an operation is in progress. The daemon does not wait at all.
 const BRISK: Micros = 40 * MS;
 
 impl World {
-    /// Leads, and an entry of its own under this vote is applied.
+    /// Whether the node leads and has applied an entry of its own under the current vote.
     pub fn is_ready_leader(&self, node: usize) -> bool {
         let host = &self.nodes[node];
         host.raft
@@ -34,20 +34,20 @@ impl World {
             .is_some_and(|vote| host.lead.granter.is_ready(vote))
     }
 
-    /// The leader any operator would reach now.
+    /// Returns the leader that an operator would reach now.
     pub fn ready_leader(&self) -> Option<usize> {
         (0..self.nodes.len())
             .filter(|node| self.answers(*node) && self.is_ready_leader(*node))
             .max_by_key(|node| self.nodes[*node].raft.leading)
     }
 
-    /// An operator's command arrives at the leader, if there is one.
+    /// Proposes an operator's command. Returns false if there is no leader.
     pub fn operator(&mut self, command: Command) -> bool {
         let leader = self.ready_leader();
         leader.is_some_and(|leader| self.propose(leader, command).is_some())
     }
 
-    /// The holder asks: a round begins after the request arrived.
+    /// Handles a renewal request. The confirmation round must begin after the request arrives.
     pub fn renew_asked(
         &mut self,
         node: usize,
@@ -62,8 +62,8 @@ impl World {
         if !self.nodes[node].lead.granter.is_ready(vote) {
             return;
         }
-        let asks_nobody = self.mutant == Mutant::LeaderAnswersAlone;
-        if self.is_silent(node) && !asks_nobody {
+        let skips_quorum = self.mutant == Mutant::LeaderAnswersAlone;
+        if self.is_silent(node) && !skips_quorum {
             return;
         }
         self.next_round += 1;
@@ -79,7 +79,7 @@ impl World {
             begun: self.now,
             acknowledged,
         };
-        if asks_nobody {
+        if skips_quorum {
             self.confirm(node, &round);
             return;
         }
@@ -135,23 +135,24 @@ impl World {
             return;
         }
         let rounds = &mut self.nodes[node].lead.rounds;
-        let Some(place) = rounds
+        let Some(index) = rounds
             .iter()
             .position(|known| known.id == round && known.vote == vote)
         else {
             return;
         };
-        rounds[place].acknowledged |= 1 << from;
-        let mask = rounds[place].acknowledged;
+        rounds[index].acknowledged |= 1 << from;
+        let mask = rounds[index].acknowledged;
         if self.is_majority(mask) {
-            let round = self.nodes[node].lead.rounds.swap_remove(place);
+            let round = self.nodes[node].lead.rounds.swap_remove(index);
             let raft = &mut self.nodes[node].raft;
             raft.quorum_at = raft.quorum_at.max(round.begun);
             self.confirm(node, &round);
         }
     }
 
-    /// One step with the applying of entries: ready, still granted, base moved, answered.
+    /// Answers a renewal after its round has succeeded. Checking readiness and the grant, recording
+    /// the confirmation and replying are atomic with respect to applying entries.
     fn confirm(&mut self, node: usize, round: &Round) {
         let now = self.local(node);
         let state = Rc::clone(self.state_of(node));
@@ -160,11 +161,11 @@ impl World {
         if !granter.is_ready(round.vote) {
             return;
         }
-        let stands = state.granted().is_some_and(|reign| {
+        let is_still_granted = state.granted().is_some_and(|reign| {
             reign.epoch == round.epoch && reign.holder == self.names[round.from]
         });
         let (start, epoch, sent) = (round.start, round.epoch, round.sent);
-        let answer = if stands {
+        let answer = if is_still_granted {
             let lease = state.settings.times().lease;
             granter.confirm(lease);
             Message::Renewed {
@@ -185,9 +186,9 @@ impl World {
             return;
         }
         let now = self.local(node);
-        let lead = &mut self.nodes[node].lead;
+        let leader_state = &mut self.nodes[node].lead;
         let name = report.member.clone();
-        let is_known = match lead.reports.get_mut(&name) {
+        let is_known = match leader_state.reports.get_mut(&name) {
             Some(seen) => {
                 let is_known = !is_news(&seen.report, &report);
                 seen.report = report;
@@ -195,17 +196,17 @@ impl World {
             }
             None => {
                 let age = Duration::ZERO;
-                lead.reports.insert(name.clone(), Seen { report, age });
+                leader_state.reports.insert(name.clone(), Seen { report, age });
                 false
             }
         };
-        lead.arrived.insert(name, now);
+        leader_state.arrived.insert(name, now);
         if !is_known {
-            lead.next_decision = lead.next_decision.min(self.now);
+            leader_state.next_decision = leader_state.next_decision.min(self.now);
         }
     }
 
-    /// One turn of the leader's loop.
+    /// Runs one iteration of the leader loop.
     pub fn lead_turn(&mut self, node: usize) {
         let Some(vote) = self.nodes[node].raft.leading else {
             return;
@@ -214,14 +215,14 @@ impl World {
             return;
         }
         let now = self.local(node);
-        // One proposal at a time: the next decision sees its outcome.
-        if let Some((place, since)) = self.nodes[node].lead.deciding {
+        // Only one proposal is in flight, so that the next decision sees its outcome.
+        if let Some((entry_id, since)) = self.nodes[node].lead.deciding {
             let raft = &self.nodes[node].raft;
             let is_applied = raft.log[..raft.applied]
                 .iter()
                 .rev()
                 .take(8)
-                .any(|p| *p == place);
+                .any(|p| *p == entry_id);
             if !is_applied && now.since(since) < Duration::from_secs(1) {
                 return;
             }
@@ -232,7 +233,7 @@ impl World {
             return;
         }
         self.nodes[node].lead.next_decision = self.now + self.random.between(5 * MS, 40 * MS);
-        // Decisions are taken only by a leader that heard a quorum a moment ago.
+        // Decide only after recent contact with a quorum.
         let times = self.times_of(node);
         let quiet = self.now - self.nodes[node].raft.quorum_at;
         if quiet > 2 * times.heartbeat.as_micros() as u64 + 40 * MS {
@@ -243,7 +244,7 @@ impl World {
             let rest = if leader_may_rest(self.state_of(node)) {
                 self.until_suspect(node, times.suspect_after())
             } else {
-                // What changes wakes it, except that a lease has run out.
+                // Every change wakes the loop, except the expiry of a lease.
                 let left = self.nodes[node].lead.granter.wait_left().as_micros() as Micros;
                 match left {
                     1..BRISK => left,
@@ -255,7 +256,7 @@ impl World {
         self.carry_out_verdict(node, decided, now);
     }
 
-    /// When nothing happens meanwhile, the next look is due as soon as the primary's silence counts.
+    /// Returns the idle delay, shortened so that the loop wakes when the primary becomes suspect.
     fn until_suspect(&self, node: usize, suspect_after: Duration) -> Micros {
         let silent_for = self.nodes[node].lead.granter.base_age();
         match suspect_after.checked_sub(silent_for) {
@@ -265,25 +266,25 @@ impl World {
     }
 
     fn judge(&mut self, node: usize, now: Moment) -> RuleVerdict {
-        let truth = Rc::clone(self.state_of(node));
-        self.note_ages(node, &truth, now);
-        let state = self.mistaken(node, &truth);
+        let applied_state = Rc::clone(self.state_of(node));
+        self.note_ages(node, &applied_state, now);
+        let state = self.mistaken(node, &applied_state);
         let learners: Vec<(NodeId, bool)> = self
             .truth
             .learners
             .iter()
             .map(|id| (*id, self.has_caught_up(node, *id)))
             .collect();
-        let lead = &self.nodes[node].lead;
-        let granter = &lead.granter;
-        let settled_from = lead.lease_set_at.max(lead.led_since);
-        let recent: Vec<Duration> = lead
+        let leader_state = &self.nodes[node].lead;
+        let granter = &leader_state.granter;
+        let settled_from = leader_state.lease_set_at.max(leader_state.led_since);
+        let recent: Vec<Duration> = leader_state
             .grants
             .iter()
             .map(|at| now.since(*at))
             .filter(|age| *age < Duration::from_secs(600))
             .collect();
-        let ages: BTreeMap<RequestId, Duration> = lead
+        let ages: BTreeMap<RequestId, Duration> = leader_state
             .requests
             .iter()
             .map(|(id, (_, since))| (id.clone(), now.since(*since)))
@@ -292,17 +293,17 @@ impl World {
             me: self.nodes[node].id,
             state: &state,
             times: state.settings.times(),
-            reports: &lead.reports,
-            leading_for: granter.stamp().saturating_sub(lead.led_since),
+            reports: &leader_state.reports,
+            leading_for: granter.stamp().saturating_sub(leader_state.led_since),
             base_age: granter.base_age(),
             grant_age: granter.grant_age(),
             lease_waited_out: granter.lease_waited_out()
                 || self.mutant == Mutant::GrantWithoutWaiting,
             wait_left: granter.wait_left(),
-            ended_age: lead.ended.map_or(Duration::ZERO, |(_, at)| now.since(at)),
+            ended_age: leader_state.ended.map_or(Duration::ZERO, |(_, at)| now.since(at)),
             voters: &self.truth.voters,
             learners: &learners,
-            elect_asked_age: lead.elect_asked.map(|at| now.since(at)),
+            elect_asked_age: leader_state.elect_asked.map(|at| now.since(at)),
             previous_lease_settled: state
                 .previous_lease
                 .is_some_and(|lease| granter.has_led_for(settled_from, lease)),
@@ -316,23 +317,23 @@ impl World {
     }
 
     fn note_ages(&mut self, node: usize, state: &ClusterState, now: Moment) {
-        let lead = &mut self.nodes[node].lead;
-        for (name, seen) in &mut lead.reports {
-            seen.age = lead
+        let leader_state = &mut self.nodes[node].lead;
+        for (name, seen) in &mut leader_state.reports {
+            seen.age = leader_state
                 .arrived
                 .get(name)
                 .map_or(Duration::ZERO, |at| now.since(*at));
         }
         let mut known: BTreeMap<RequestId, (Step, Moment)> = BTreeMap::new();
         for request in state.requests.values().filter(|request| request.is_open()) {
-            let since = lead
+            let since = leader_state
                 .requests
                 .get(&request.id)
                 .filter(|(step, _)| *step == request.step)
                 .map_or(now, |(_, since)| *since);
             known.insert(request.id.clone(), (request.step.clone(), since));
         }
-        lead.requests = known;
+        leader_state.requests = known;
     }
 
     fn has_caught_up(&self, leader: usize, id: NodeId) -> bool {
@@ -349,7 +350,7 @@ impl World {
         if self.nodes[node].lead.last_verdict != code {
             self.nodes[node].lead.last_verdict = code;
             let text = match &decided.verdict {
-                Verdict::Pass => "all well".to_owned(),
+                Verdict::Pass => "is idle".to_owned(),
                 Verdict::Wait(_) => format!("waits [{code}]"),
                 Verdict::Propose(command, _) => {
                     format!(
@@ -362,8 +363,8 @@ impl World {
                     VoterChange::Swap { old, new } => {
                         format!("swaps voter {old} for {new} [{code}]")
                     }
-                    VoterChange::Add(node) => format!("lets {node} vote [{code}]"),
-                    VoterChange::Remove(node) => format!("takes {node} out [{code}]"),
+                    VoterChange::Add(node) => format!("adds voter {node} [{code}]"),
+                    VoterChange::Remove(node) => format!("removes {node} [{code}]"),
                 },
                 Verdict::Elect(member, _) => format!("asks {member} to lead [{code}]"),
             };
@@ -389,13 +390,13 @@ impl World {
                 return;
             }
         }
-        if let Some(place) = self.propose(node, command) {
-            self.nodes[node].lead.deciding = Some((place, now));
+        if let Some(entry_id) = self.propose(node, command) {
+            self.nodes[node].lead.deciding = Some((entry_id, now));
             self.beat(node);
         }
     }
 
-    /// A change of the voters needs a majority of the old and of the new ones.
+    /// Applies a membership change, which needs a majority of both the old and the new voters.
     fn change_voters(&mut self, node: usize, change: &VoterChange) {
         if self.library.is_some() {
             self.change_voters_of_openraft(node, change);
@@ -421,16 +422,16 @@ impl World {
                 }
                 return;
             }
-            VoterChange::Swap { old: gone, new } => {
-                let swapped = |id: &NodeId| if id == gone { *new } else { *id };
+            VoterChange::Swap { old: removed, new } => {
+                let swapped = |id: &NodeId| if id == removed { *new } else { *id };
                 old.iter().map(swapped).collect()
             }
             VoterChange::Add(new) => old.iter().chain([new]).copied().collect(),
-            VoterChange::Remove(gone) => old.iter().copied().filter(|id| id != gone).collect(),
+            VoterChange::Remove(removed) => old.iter().copied().filter(|id| id != removed).collect(),
         };
         if reached(self, &old) && reached(self, &next) {
-            if let VoterChange::Remove(gone) = change {
-                self.truth.learners.retain(|id| id != gone);
+            if let VoterChange::Remove(removed) = change {
+                self.truth.learners.retain(|id| id != removed);
             }
             self.truth.learners.retain(|id| !next.contains(id));
             self.truth.voters = next;

@@ -1,8 +1,8 @@
-//! The lease in small: three voters (two members and a witness), discrete time, every step optional
-//! and as late as it likes. State and steps; the search is in `lease_search.rs`.
+//! A small model of the lease protocol, for the exhaustive search in `search.rs`: three voters (two
+//! members and a witness), discrete time, and steps that can be delayed indefinitely.
 //!
-//! The arithmetic is the core's own: `Granter`, `Holder`, `apply`, with its own drift of 0.5 % and
-//! the presets `lan` (two ticks long) and `fast` (one). Only the mutants change what they are given.
+//! It uses the core's `Granter`, `Holder` and `apply`, the real drift bound of 0.5 %, and the
+//! presets `lan` (two ticks) and `fast` (one tick). Only mutants alter their inputs.
 
 use std::time::Duration;
 
@@ -17,45 +17,46 @@ use crate::lease_truth::{Change, Truths};
 pub const NODES: usize = 3;
 pub const MEMBERS: usize = 2;
 
-/// One tick of real time: `lan` is two of them, and with drift a little more on one clock and a
-/// little less on another.
+/// One tick of real time. The `lan` lease is two ticks: with drift, slightly more on one clock and
+/// slightly less on another.
 const TICK_MS: u64 = 1500;
 
-/// In so many ticks every lease is over on every clock.
+/// Every lease has expired on every clock after this many ticks.
 const USEFUL_TICKS: u8 = 3;
 
-/// What is made wrong.
+/// A deliberate protocol bug that the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// As it is.
+    /// The correct protocol.
     Nothing,
-    /// The holder counts its lease from the answer, not from before it asked.
+    /// The holder counts its lease from the reply instead of from before the request.
     CountedFromTheReply,
-    /// A leader confirms a renewal without asking anybody.
+    /// The leader confirms a renewal without contacting a quorum.
     AnswersWithoutQuorum,
-    /// Heartbeats that were acknowledged before the request came confirm it.
+    /// Heartbeats acknowledged before the request arrived count as its confirmation.
     RoundBegunBeforeTheRequest,
-    /// A new leader takes the old primary's lease for over.
+    /// A new leader assumes that the old primary's lease has expired.
     NewLeaderDoesNotWait,
-    /// A leader that started anew takes the time before its start for waited out.
+    /// A restarted leader counts the time before its start as already waited.
     RestartedLeaderCountsFromZero,
-    /// The wait is as long as the lease, as if all clocks ran alike.
+    /// The leader waits for exactly one lease, ignoring clock drift.
     WaitWithoutDrift,
-    /// The guard kills only when the daemon tells it to.
+    /// The guard kills the primary only when the daemon requests it.
     GuardDependsOnTheDaemon,
-    /// The holder goes by the length of lease it knows, not by the one it was answered.
+    /// The holder uses its own view of the lease length instead of the one in the reply.
     LeaseLengthNotInTheAnswer,
-    /// A leader that has applied a longer lease only after its start does not wait for it.
+    /// A leader does not wait for a longer lease that it applies only after its start.
     ReadyForgetsALongerLease,
-    /// A new leader waits for the newest length only: what a longer one promised is not over yet.
+    /// A new leader waits only for the current lease length, although an earlier, longer lease is
+    /// still valid.
     ForgetsThePreviousLength,
-    /// A leader that starts anew in its old term is ready at once, although it lags.
+    /// A leader that restarts in its old term is ready immediately, although its state lags.
     ReadyAfterARestart,
-    /// A Grant is permission enough: no renewal was confirmed.
+    /// A member promotes on the grant alone, without a confirmed renewal.
     PromotesWithoutARenewal,
 }
 
-/// How far the search goes.
+/// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub ticks: u8,
@@ -64,18 +65,18 @@ pub struct Bounds {
     pub in_flight: usize,
     pub restarts: u8,
     pub presets: u8,
-    /// The cluster begins with the short lease.
+    /// The cluster starts with the short lease.
     pub begins_short: bool,
     pub releases: bool,
-    /// Who leads at first.
+    /// The initial leader.
     pub leader: usize,
-    /// Who may campaign.
+    /// The nodes that may start an election.
     pub campaigns: [bool; NODES],
-    /// Whether each node's clock is the fast one.
+    /// Whether each node's clock runs fast.
     pub fast: [bool; NODES],
 }
 
-/// A renewal on its way.
+/// A renewal in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Flight {
     Asked {
@@ -99,7 +100,7 @@ pub enum Flight {
     },
 }
 
-/// One node.
+/// The Raft state of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Voter {
     pub ballot: LeaderVote,
@@ -107,34 +108,35 @@ pub struct Voter {
     pub applied: u8,
     pub noop: Option<u8>,
     pub granter: Granter,
-    /// Who acknowledged a heartbeat of the first leader before all this: only a mutant looks.
+    /// Bit mask of the nodes that acknowledged a heartbeat of the initial leader before the search
+    /// began. Only a mutant reads it.
     pub acked: u8,
 }
 
-/// One member.
+/// The PostgreSQL and lease state of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Server {
     pub holder: Holder,
     pub used: u8,
-    /// PostgreSQL out of recovery: epoch and the guard's deadline.
+    /// The epoch and the guard's deadline, while PostgreSQL is out of recovery.
     pub writable: Option<(u8, Moment)>,
     pub releasing: Option<u8>,
 }
 
-/// Everything.
+/// The state of the whole model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     pub tick: u8,
     pub voters: [Voter; NODES],
     pub servers: [Server; MEMBERS],
     pub flights: Vec<Flight>,
-    /// The truth after every committed entry.
+    /// The ID of the cluster state after each committed entry.
     pub log: Vec<u16>,
     pub restarts: u8,
     pub presets: u8,
 }
 
-/// One step.
+/// A transition of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Tick,
@@ -183,7 +185,7 @@ fn vote(term: u64, node: u64) -> LeaderVote {
     LeaderVote { term, node }
 }
 
-/// This node's clock at this tick.
+/// Returns the node's clock reading at `tick`.
 pub fn clock(bounds: &Bounds, node: usize, tick: u8) -> Moment {
     let drift = u64::from(DRIFT_PER_MILLE);
     let rate = if bounds.fast[node] {
@@ -196,16 +198,17 @@ pub fn clock(bounds: &Bounds, node: usize, tick: u8) -> Moment {
     ))
 }
 
-/// The length for which the core's wait is `lease` and not more.
+/// Returns the lease length for which the core waits exactly `lease`.
 fn without_drift(lease: Duration) -> Duration {
     (lease - GRANULARITY) * (1000 - DRIFT_PER_MILLE) / (1000 + DRIFT_PER_MILLE)
 }
 
 impl State {
-    /// One node leads and member 0 is primary in epoch 1, its first renewal just confirmed.
-    pub fn first(bounds: &Bounds, truths: &Truths) -> State {
-        let begin = truths.first();
-        let lease = truths.get(begin).longest_lease();
+    /// Returns the initial state: one node leads, and member 0 is the primary of epoch 1 with its
+    /// first renewal just confirmed.
+    pub fn first(bounds: &Bounds, states: &Truths) -> State {
+        let begin = states.first();
+        let lease = states.get(begin).longest_lease();
         let first = vote(1, bounds.leader as u64);
         let voters = [0, 1, 2].map(|node| Voter {
             ballot: first,
@@ -245,9 +248,9 @@ impl State {
         state
     }
 
-    /// What must never be: a writable PostgreSQL on a member that does not hold the newest reign.
-    pub fn is_broken(&self, truths: &Truths) -> bool {
-        let holder = truths.holder(*self.log.last().unwrap_or(&0));
+    /// Whether a member that does not hold the newest epoch is writable.
+    pub fn is_broken(&self, states: &Truths) -> bool {
+        let holder = states.holder(*self.log.last().unwrap_or(&0));
         (0..MEMBERS).any(|member| self.servers[member].writable.is_some() && holder != member)
     }
 
@@ -265,14 +268,14 @@ impl State {
         voter.leading.filter(|vote| voter.granter.is_ready(*vote))
     }
 
-    /// Every step that is possible here.
-    pub fn steps(&self, bounds: &Bounds, truths: &Truths, wrong: Wrong) -> Vec<Step> {
+    /// Returns all enabled steps.
+    pub fn steps(&self, bounds: &Bounds, states: &Truths, mutant: Wrong) -> Vec<Step> {
         let mut steps = Vec::with_capacity(24);
         if self.tick < bounds.ticks {
             steps.push(Step::Tick);
         }
-        self.member_steps(bounds, truths, wrong, &mut steps);
-        self.flight_steps(wrong, &mut steps);
+        self.member_steps(bounds, states, mutant, &mut steps);
+        self.flight_steps(mutant, &mut steps);
         for node in 0..NODES as u8 {
             let voter = &self.voters[usize::from(node)];
             if usize::from(voter.applied) + 1 < self.log.len() {
@@ -285,18 +288,18 @@ impl State {
                 }
             }
             for other in (0..NODES as u8).filter(|other| *other != node) {
-                self.pair_steps(node, other, bounds, truths, &mut steps);
+                self.pair_steps(node, other, bounds, states, &mut steps);
             }
         }
         steps
     }
 
-    fn member_steps(&self, bounds: &Bounds, truths: &Truths, wrong: Wrong, steps: &mut Vec<Step>) {
+    fn member_steps(&self, bounds: &Bounds, states: &Truths, mutant: Wrong, steps: &mut Vec<Step>) {
         for member in 0..MEMBERS as u8 {
             let server = &self.servers[usize::from(member)];
-            let known = self.log[usize::from(self.voters[usize::from(member)].applied)];
-            let held = truths
-                .granted(known)
+            let applied_state = self.log[usize::from(self.voters[usize::from(member)].applied)];
+            let held = states
+                .granted(applied_state)
                 .filter(|(_, holder)| *holder == usize::from(member));
             let mine = self
                 .flights
@@ -315,7 +318,7 @@ impl State {
                 let now = clock(bounds, usize::from(member), self.tick);
                 let lasts = server.holder.epoch == Epoch(u64::from(epoch))
                     && now < server.holder.valid_until;
-                let may = lasts || wrong == Wrong::PromotesWithoutARenewal;
+                let may = lasts || mutant == Wrong::PromotesWithoutARenewal;
                 if server.used < epoch && server.writable.is_none() && may {
                     steps.push(Step::Promote { member });
                 }
@@ -326,15 +329,15 @@ impl State {
         }
     }
 
-    fn flight_steps(&self, wrong: Wrong, steps: &mut Vec<Step>) {
-        for (place, flight) in self.flights.iter().enumerate() {
-            let place = place as u8;
+    fn flight_steps(&self, mutant: Wrong, steps: &mut Vec<Step>) {
+        for (index, flight) in self.flights.iter().enumerate() {
+            let index = index as u8;
             match flight {
                 Flight::Asked { .. } => {
                     for leader in 0..NODES {
                         if self.is_ready(leader).is_some() {
                             steps.push(Step::Receive {
-                                flight: place,
+                                flight: index,
                                 leader: leader as u8,
                             });
                         }
@@ -347,27 +350,27 @@ impl State {
                         let may = self.voters[usize::from(voter)].ballot <= *vote;
                         if voter != *leader && acks & (1 << voter) == 0 && may {
                             steps.push(Step::Acknowledge {
-                                flight: place,
+                                flight: index,
                                 voter,
                             });
                         }
                     }
-                    if acks.count_ones() >= 2 || wrong == Wrong::AnswersWithoutQuorum {
-                        steps.push(Step::Confirm { flight: place });
+                    if acks.count_ones() >= 2 || mutant == Wrong::AnswersWithoutQuorum {
+                        steps.push(Step::Confirm { flight: index });
                     }
                 }
-                Flight::Answered { .. } => steps.push(Step::Answer { flight: place }),
+                Flight::Answered { .. } => steps.push(Step::Answer { flight: index }),
             }
         }
     }
 
-    /// What node can do with the help of one other voter: a quorum of three.
+    /// Adds the steps that `node` can take with one other voter, which makes a quorum of three.
     fn pair_steps(
         &self,
         node: u8,
         with: u8,
         bounds: &Bounds,
-        truths: &Truths,
+        states: &Truths,
         steps: &mut Vec<Step>,
     ) {
         let (own, other) = (
@@ -394,14 +397,14 @@ impl State {
         if !own.granter.is_ready(leading) {
             return;
         }
-        let known = self.log[usize::from(own.applied)];
-        let state = truths.get(known);
-        let epoch = truths.epoch(known);
+        let applied_state = self.log[usize::from(own.applied)];
+        let state = states.get(applied_state);
+        let epoch = states.epoch(applied_state);
         match state.reign.as_ref().map(|reign| reign.phase) {
             Some(Phase::Granted) => commit(Change::Revoke),
             Some(phase) if epoch < bounds.epochs => {
                 for member in 0..MEMBERS as u8 {
-                    let is_same = truths.holder(known) == usize::from(member);
+                    let is_same = states.holder(applied_state) == usize::from(member);
                     let may = is_same || phase == Phase::Released || own.granter.lease_waited_out();
                     if may && usize::from(own.applied) + 1 == self.log.len() {
                         commit(Change::Grant { member });
@@ -420,21 +423,21 @@ impl State {
         }
     }
 
-    /// The state after `step`.
-    pub fn after(&self, step: Step, bounds: &Bounds, truths: &mut Truths, wrong: Wrong) -> State {
+    /// Returns the state after `step`.
+    pub fn after(&self, step: Step, bounds: &Bounds, states: &mut Truths, mutant: Wrong) -> State {
         let mut next = self.clone();
         match step {
-            Step::Tick => next.let_time_pass(bounds, wrong),
+            Step::Tick => next.let_time_pass(bounds, mutant),
             Step::Send { member } => {
-                let known = self.log[usize::from(self.voters[usize::from(member)].applied)];
-                let epoch = truths.epoch(known);
+                let applied_state = self.log[usize::from(self.voters[usize::from(member)].applied)];
+                let epoch = states.epoch(applied_state);
                 next.flights.push(Flight::Asked {
                     member,
                     epoch,
                     sent: self.tick,
                 });
             }
-            Step::Receive { flight, leader } => next.receive(flight, leader, wrong),
+            Step::Receive { flight, leader } => next.receive(flight, leader, mutant),
             Step::Acknowledge { flight, voter } => {
                 if let Flight::Round { vote, acks, .. } = &mut next.flights[usize::from(flight)] {
                     *acks |= 1 << voter;
@@ -442,15 +445,15 @@ impl State {
                     next.obey(usize::from(voter), vote);
                 }
             }
-            Step::Confirm { flight } => next.confirm(flight, truths, wrong),
-            Step::Answer { flight } => next.answer(flight, bounds, truths, wrong),
+            Step::Confirm { flight } => next.confirm(flight, states, mutant),
+            Step::Answer { flight } => next.answer(flight, bounds, states, mutant),
             Step::Promote { member } => {
-                let known = self.log[usize::from(self.voters[usize::from(member)].applied)];
+                let applied_state = self.log[usize::from(self.voters[usize::from(member)].applied)];
                 let server = &mut next.servers[usize::from(member)];
-                if wrong == Wrong::PromotesWithoutARenewal {
-                    let epoch = Epoch(u64::from(truths.epoch(known)));
+                if mutant == Wrong::PromotesWithoutARenewal {
+                    let epoch = Epoch(u64::from(states.epoch(applied_state)));
                     let now = clock(bounds, usize::from(member), self.tick);
-                    let lease = truths.get(known).settings.times().lease;
+                    let lease = states.get(applied_state).settings.times().lease;
                     server.holder.confirmed(epoch, now, lease);
                 }
                 let epoch = server.holder.epoch.0 as u8;
@@ -462,32 +465,32 @@ impl State {
                 server.releasing = server.writable.map(|(epoch, _)| epoch);
                 server.writable = None;
             }
-            Step::Campaign { node, with } => next.campaign(node, with, truths, wrong),
+            Step::Campaign { node, with } => next.campaign(node, with, states, mutant),
             Step::Commit {
                 leader,
                 with,
                 change,
-            } => next.commit(leader, with, change, truths),
-            Step::Apply { node } => next.apply(node, truths, wrong),
-            Step::Restart { node, back } => next.restart(node, back, bounds, truths, wrong),
+            } => next.commit(leader, with, change, states),
+            Step::Apply { node } => next.apply(node, states, mutant),
+            Step::Restart { node, back } => next.restart(node, back, bounds, states, mutant),
         }
         let depends_on_old_answers = matches!(
-            wrong,
+            mutant,
             Wrong::CountedFromTheReply | Wrong::LeaseLengthNotInTheAnswer
         );
         if !depends_on_old_answers {
-            next.forget_the_irrelevant(bounds, wrong);
+            next.forget_the_irrelevant(bounds, mutant);
         }
         next.flights.sort_unstable();
         next
     }
 
-    /// Makes states equal that differ only in what nothing can depend on any more.
-    fn forget_the_irrelevant(&mut self, bounds: &Bounds, wrong: Wrong) {
+    /// Normalizes the state, so that states that differ only in irrelevant details are equal.
+    fn forget_the_irrelevant(&mut self, bounds: &Bounds, mutant: Wrong) {
         let tick = self.tick;
         let holders = [self.servers[0].holder, self.servers[1].holder];
         self.flights.retain(|flight| {
-            // What was sent before the longest lease can extend nothing.
+            // A request older than the longest lease cannot extend any lease.
             let is_late = flight.sent() + USEFUL_TICKS <= tick;
             let holder = holders[usize::from(flight.member())];
             let extends = match flight {
@@ -532,16 +535,17 @@ impl State {
             .map(|voter| voter.leading.is_some_and(above));
         for (node, voter) in self.voters.iter_mut().enumerate() {
             let needs_quorum = !matches!(
-                wrong,
+                mutant,
                 Wrong::AnswersWithoutQuorum | Wrong::RoundBegunBeforeTheRequest
             );
             if is_over[node] && needs_quorum {
-                // Two of three have gone on: it reaches no quorum again.
+                // Two of three voters have a higher vote, so this leader cannot reach a quorum
+                // again.
                 voter.leading = None;
             }
             let may_lead = highest < u64::from(bounds.terms) && bounds.campaigns[node];
             if voter.leading.is_none() && !may_lead {
-                // Nor will it lead again.
+                // This node can never lead again.
                 voter.granter = Granter::started(Moment::default());
                 voter.noop = None;
                 if node >= MEMBERS {
@@ -550,13 +554,13 @@ impl State {
             }
         }
         let kept = bounds.restarts.saturating_sub(self.restarts);
-        let least = self
+        let min_applied = self
             .voters
             .iter()
             .map(|voter| voter.applied)
             .min()
             .unwrap_or(0);
-        let gone = least.saturating_sub(kept);
+        let gone = min_applied.saturating_sub(kept);
         self.log.drain(..usize::from(gone));
         for voter in &mut self.voters {
             voter.applied -= gone;
@@ -564,7 +568,7 @@ impl State {
         }
     }
 
-    fn let_time_pass(&mut self, bounds: &Bounds, wrong: Wrong) {
+    fn let_time_pass(&mut self, bounds: &Bounds, mutant: Wrong) {
         self.tick += 1;
         for node in 0..NODES {
             let now = clock(bounds, node, self.tick);
@@ -575,33 +579,33 @@ impl State {
         for member in 0..MEMBERS {
             let now = clock(bounds, member, self.tick);
             let server = &mut self.servers[member];
-            // The guard kills, at the last instant it may.
+            // The guard kills the primary at the last permitted instant.
             if server.writable.is_some_and(|(_, deadline)| now >= deadline)
-                && wrong != Wrong::GuardDependsOnTheDaemon
+                && mutant != Wrong::GuardDependsOnTheDaemon
             {
                 server.writable = None;
             }
         }
     }
 
-    fn receive(&mut self, place: u8, leader: u8, wrong: Wrong) {
+    fn receive(&mut self, index: u8, leader: u8, mutant: Wrong) {
         let Flight::Asked {
             member,
             epoch,
             sent,
-        } = self.flights[usize::from(place)]
+        } = self.flights[usize::from(index)]
         else {
             return;
         };
         let voter = &self.voters[usize::from(leader)];
         let Some(vote) = voter.leading else { return };
-        let old = if wrong == Wrong::RoundBegunBeforeTheRequest {
+        let old = if mutant == Wrong::RoundBegunBeforeTheRequest {
             voter.acked
         } else {
             0
         };
         let acks = (1 << leader) | old;
-        self.flights[usize::from(place)] = Flight::Round {
+        self.flights[usize::from(index)] = Flight::Round {
             member,
             epoch,
             sent,
@@ -611,8 +615,8 @@ impl State {
         };
     }
 
-    /// One step with the applied truth: ready, still granted, base moved, answered.
-    fn confirm(&mut self, place: u8, truths: &Truths, wrong: Wrong) {
+    /// Checks readiness and the grant, records the confirmation and replies, in one atomic step.
+    fn confirm(&mut self, index: u8, states: &Truths, mutant: Wrong) {
         let Flight::Round {
             member,
             epoch,
@@ -620,23 +624,23 @@ impl State {
             leader,
             vote,
             ..
-        } = self.flights[usize::from(place)]
+        } = self.flights[usize::from(index)]
         else {
             return;
         };
         let voter = &mut self.voters[usize::from(leader)];
-        let known = self.log[usize::from(voter.applied)];
-        let stands = truths.granted(known) == Some((epoch, usize::from(member)));
-        if !voter.granter.is_ready(vote) || !stands {
-            self.flights.remove(usize::from(place));
+        let applied_state = self.log[usize::from(voter.applied)];
+        let is_still_granted = states.granted(applied_state) == Some((epoch, usize::from(member)));
+        if !voter.granter.is_ready(vote) || !is_still_granted {
+            self.flights.remove(usize::from(index));
             return;
         }
-        let lease = truths.get(known).settings.times().lease;
-        voter.granter.confirm(match wrong {
+        let lease = states.get(applied_state).settings.times().lease;
+        voter.granter.confirm(match mutant {
             Wrong::WaitWithoutDrift => without_drift(lease),
             _ => lease,
         });
-        self.flights[usize::from(place)] = Flight::Answered {
+        self.flights[usize::from(index)] = Flight::Answered {
             member,
             epoch,
             sent,
@@ -644,24 +648,24 @@ impl State {
         };
     }
 
-    fn answer(&mut self, place: u8, bounds: &Bounds, truths: &Truths, wrong: Wrong) {
+    fn answer(&mut self, index: u8, bounds: &Bounds, states: &Truths, mutant: Wrong) {
         let Flight::Answered {
             member,
             epoch,
             sent,
             lease,
-        } = self.flights.remove(usize::from(place))
+        } = self.flights.remove(usize::from(index))
         else {
             return;
         };
         let node = usize::from(member);
-        let known = self.log[usize::from(self.voters[node].applied)];
-        let sent = match wrong {
+        let applied_state = self.log[usize::from(self.voters[node].applied)];
+        let sent = match mutant {
             Wrong::CountedFromTheReply => clock(bounds, node, self.tick),
             _ => clock(bounds, node, sent),
         };
-        let lease = match wrong {
-            Wrong::LeaseLengthNotInTheAnswer => truths.get(known).settings.times().lease,
+        let lease = match mutant {
+            Wrong::LeaseLengthNotInTheAnswer => states.get(applied_state).settings.times().lease,
             _ => lease,
         };
         let server = &mut self.servers[node];
@@ -677,16 +681,16 @@ impl State {
         }
     }
 
-    fn lease_waited_by(truth: &ClusterState, wrong: Wrong) -> Duration {
-        match wrong {
+    fn lease_waited_by(state: &ClusterState, mutant: Wrong) -> Duration {
+        match mutant {
             Wrong::NewLeaderDoesNotWait => Duration::ZERO,
-            Wrong::WaitWithoutDrift => without_drift(truth.longest_lease()),
-            Wrong::ForgetsThePreviousLength => truth.settings.times().lease,
-            _ => truth.longest_lease(),
+            Wrong::WaitWithoutDrift => without_drift(state.longest_lease()),
+            Wrong::ForgetsThePreviousLength => state.settings.times().lease,
+            _ => state.longest_lease(),
         }
     }
 
-    fn campaign(&mut self, node: u8, with: u8, truths: &Truths, wrong: Wrong) {
+    fn campaign(&mut self, node: u8, with: u8, states: &Truths, mutant: Wrong) {
         let (node, with) = (usize::from(node), usize::from(with));
         let term = self.voters[node]
             .ballot
@@ -696,8 +700,8 @@ impl State {
         let vote = vote(term, node as u64);
         self.obey(node, vote);
         self.obey(with, vote);
-        let known = self.log[usize::from(self.voters[node].applied)];
-        let lease = State::lease_waited_by(truths.get(known), wrong);
+        let applied_state = self.log[usize::from(self.voters[node].applied)];
+        let lease = State::lease_waited_by(states.get(applied_state), mutant);
         let voter = &mut self.voters[node];
         voter.leading = Some(vote);
         voter.noop = None;
@@ -705,13 +709,13 @@ impl State {
         voter.granter.lead(vote, lease);
     }
 
-    fn commit(&mut self, leader: u8, with: u8, change: Change, truths: &mut Truths) {
+    fn commit(&mut self, leader: u8, with: u8, change: Change, states: &mut Truths) {
         let Some(vote) = self.voters[usize::from(leader)].leading else {
             return;
         };
         self.obey(usize::from(with), vote);
         let newest = *self.log.last().unwrap_or(&0);
-        let after = truths.apply(newest, change);
+        let after = states.apply(newest, change);
         self.log.push(after);
         match change {
             Change::Noop => {
@@ -723,39 +727,39 @@ impl State {
         }
     }
 
-    fn apply(&mut self, node: u8, truths: &Truths, wrong: Wrong) {
+    fn apply(&mut self, node: u8, states: &Truths, mutant: Wrong) {
         let voter = &mut self.voters[usize::from(node)];
         voter.applied += 1;
-        let known = self.log[usize::from(voter.applied)];
+        let applied_state = self.log[usize::from(voter.applied)];
         if let (Some(noop), Some(vote)) = (voter.noop, voter.leading)
             && voter.applied >= noop
         {
             voter.noop = None;
-            let lease = match wrong {
+            let lease = match mutant {
                 Wrong::ReadyForgetsALongerLease => Duration::ZERO,
                 Wrong::RestartedLeaderCountsFromZero if self.restarts > 0 => Duration::ZERO,
-                _ => State::lease_waited_by(truths.get(known), wrong),
+                _ => State::lease_waited_by(states.get(applied_state), mutant),
             };
             voter.granter.ready(vote, lease);
         }
     }
 
-    /// The process starts anew; a leader goes on in its term, its truth may lag.
-    fn restart(&mut self, node: u8, back: u8, bounds: &Bounds, truths: &Truths, wrong: Wrong) {
+    /// Restarts the daemon. A leader resumes its term, but its applied state may lag.
+    fn restart(&mut self, node: u8, back: u8, bounds: &Bounds, states: &Truths, mutant: Wrong) {
         self.restarts += 1;
         let now = clock(bounds, usize::from(node), self.tick);
         let voter = &mut self.voters[usize::from(node)];
         voter.applied -= back;
         voter.noop = None;
         voter.granter = Granter::started(now);
-        let known = self.log[usize::from(voter.applied)];
+        let applied_state = self.log[usize::from(voter.applied)];
         if let Some(vote) = voter.leading {
-            let lease = match wrong {
+            let lease = match mutant {
                 Wrong::RestartedLeaderCountsFromZero => Duration::ZERO,
-                _ => State::lease_waited_by(truths.get(known), wrong),
+                _ => State::lease_waited_by(states.get(applied_state), mutant),
             };
             voter.granter.lead(vote, lease);
-            if wrong == Wrong::ReadyAfterARestart {
+            if mutant == Wrong::ReadyAfterARestart {
                 voter.granter.ready(vote, lease);
             }
         }
@@ -765,7 +769,7 @@ impl State {
             Flight::Answered { member, .. } => *member != node,
         });
         if let Some(server) = self.servers.get_mut(usize::from(node)) {
-            // Epoch and deadline come back from the guard, for what it is armed for.
+            // The daemon recovers the epoch and deadline from the armed guard.
             server.holder = Holder::default();
             if let Some((epoch, deadline)) = server.writable {
                 server.holder.epoch = Epoch(u64::from(epoch));
@@ -793,7 +797,7 @@ impl Flight {
     }
 }
 
-/// The members' names.
+/// Returns the name of a member.
 pub fn member_name(member: usize) -> MemberName {
-    ["a", "b"][member].parse().expect("a good name")
+    ["a", "b"][member].parse().expect("valid name")
 }

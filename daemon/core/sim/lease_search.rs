@@ -1,14 +1,14 @@
-//! Every state of the lease in small, breadth first: no member has a writable PostgreSQL while
-//! another one holds the newest committed reign (stronger than "one writable primary").
+//! Breadth-first search of the lease model. No member may be writable while another holds the
+//! newest committed epoch, which is stronger than "at most one writable primary".
 //!
-//! Source: DESIGN section 6. A counterexample found is the shortest there is within the bounds.
+//! A counterexample is the shortest within the bounds. See section 6 of `docs/internals/design.md`.
 
 use std::hash::{Hash, Hasher};
 
 use crate::lease_model::{Bounds, State, Step, Wrong};
 use crate::lease_truth::Truths;
 
-/// A set of fingerprints, open addressing: the search spends its time here.
+/// An open-addressing set of fingerprints. The search spends most of its time here.
 struct Seen {
     slots: Vec<u64>,
     count: usize,
@@ -22,35 +22,35 @@ impl Seen {
         }
     }
 
-    /// Whether it is new.
-    fn insert(&mut self, print: u64) -> bool {
+    /// Returns whether the fingerprint is new.
+    fn insert(&mut self, fingerprint: u64) -> bool {
         if self.count * 2 > self.slots.len() {
             let old = std::mem::take(&mut self.slots);
             self.slots = vec![0; old.len() * 2];
-            for print in old.into_iter().filter(|print| *print != 0) {
-                self.place(print);
+            for fingerprint in old.into_iter().filter(|fingerprint| *fingerprint != 0) {
+                self.place(fingerprint);
             }
         }
-        let is_new = self.place(print);
+        let is_new = self.place(fingerprint);
         self.count += usize::from(is_new);
         is_new
     }
 
-    fn place(&mut self, print: u64) -> bool {
+    fn place(&mut self, fingerprint: u64) -> bool {
         let mask = self.slots.len() - 1;
-        let mut at = print as usize & mask;
+        let mut at = fingerprint as usize & mask;
         while self.slots[at] != 0 {
-            if self.slots[at] == print {
+            if self.slots[at] == fingerprint {
                 return false;
             }
             at = (at + 1) & mask;
         }
-        self.slots[at] = print;
+        self.slots[at] = fingerprint;
         true
     }
 }
 
-/// What a search found.
+/// The result of a search.
 struct Found {
     states: usize,
     edges: u64,
@@ -59,8 +59,7 @@ struct Found {
     counterexample: Option<Vec<Step>>,
 }
 
-/// Quick, and good enough: with ten million states the chance that any two share a fingerprint is
-/// about one in a hundred thousand.
+/// A fast hash. With ten million states, the probability of any collision is about 1 in 100,000.
 struct Fingerprint(u64);
 
 impl Fingerprint {
@@ -102,51 +101,51 @@ fn print_of(state: &State) -> u64 {
     hasher.finish() | 1
 }
 
-fn search(bounds: &Bounds, wrong: Wrong, most: usize) -> Found {
-    let mut truths = Truths::new(bounds.begins_short);
+fn search(bounds: &Bounds, mutant: Wrong, max_states: usize) -> Found {
+    let mut states = Truths::new(bounds.begins_short);
     let mut seen = Seen::new();
-    let first = State::first(bounds, &truths);
+    let first = State::first(bounds, &states);
     seen.insert(print_of(&first));
-    // Per state met: the state before it and the step that led here.
-    let mut came: Vec<(u32, Step)> = vec![(0, Step::Tick)];
+    // The predecessor of each visited state, and the step that led from it.
+    let mut parents: Vec<(u32, Step)> = vec![(0, Step::Tick)];
     let mut frontier = vec![(0_u32, first)];
     let (mut edges, mut depth) = (0, 0);
-    while !frontier.is_empty() && came.len() < most {
+    while !frontier.is_empty() && parents.len() < max_states {
         depth += 1;
         let mut next = Vec::new();
         for (from, state) in frontier {
-            for step in state.steps(bounds, &truths, wrong) {
+            for step in state.steps(bounds, &states, mutant) {
                 edges += 1;
-                let after = state.after(step, bounds, &mut truths, wrong);
+                let after = state.after(step, bounds, &mut states, mutant);
                 if !seen.insert(print_of(&after)) {
                     continue;
                 }
-                came.push((from, step));
-                let place = (came.len() - 1) as u32;
-                if after.is_broken(&truths) {
-                    let counterexample = Some(way(&came, place));
+                parents.push((from, step));
+                let index = (parents.len() - 1) as u32;
+                if after.is_broken(&states) {
+                    let counterexample = Some(way(&parents, index));
                     return Found {
-                        states: came.len(),
+                        states: parents.len(),
                         edges,
                         depth,
                         is_complete: false,
                         counterexample,
                     };
                 }
-                next.push((place, after));
+                next.push((index, after));
             }
         }
         frontier = next;
         if std::env::var("SIM_VERBOSE").is_ok() {
             println!(
-                "depth {depth}: {} new, {} in all",
+                "depth {depth}: {} new, {} total",
                 frontier.len(),
-                came.len()
+                parents.len()
             );
         }
     }
     Found {
-        states: came.len(),
+        states: parents.len(),
         edges,
         depth,
         is_complete: frontier.is_empty(),
@@ -154,12 +153,12 @@ fn search(bounds: &Bounds, wrong: Wrong, most: usize) -> Found {
     }
 }
 
-fn way(came: &[(u32, Step)], mut place: u32) -> Vec<Step> {
+fn way(parents: &[(u32, Step)], mut index: u32) -> Vec<Step> {
     let mut steps = Vec::new();
-    while place != 0 {
-        let (before, step) = came[place as usize];
+    while index != 0 {
+        let (before, step) = parents[index as usize];
         steps.push(step);
-        place = before;
+        index = before;
     }
     steps.reverse();
     steps
@@ -167,14 +166,14 @@ fn way(came: &[(u32, Step)], mut place: u32) -> Vec<Step> {
 
 const SLOW_HOLDER: [bool; 3] = [false, true, true];
 
-/// One leader, the witness's; the holder's clock is slow, all others are fast.
+/// The witness is the only leader. The holder's clock is slow and all others are fast.
 fn one_term() -> Bounds {
-    let more = |name, least| limit(name).unwrap_or(least);
+    let bound = |name, default_value| limit(name).unwrap_or(default_value);
     Bounds {
-        ticks: more("SIM_LEASE_TICKS", 4),
+        ticks: bound("SIM_LEASE_TICKS", 4),
         terms: 1,
         epochs: 2,
-        in_flight: usize::from(more("SIM_LEASE_FLIGHTS", 1)),
+        in_flight: usize::from(bound("SIM_LEASE_FLIGHTS", 1)),
         restarts: 0,
         presets: 0,
         begins_short: false,
@@ -194,7 +193,7 @@ fn two_terms() -> Bounds {
     }
 }
 
-/// The lease is short at first, one tick, and may become longer.
+/// The lease starts at one tick and may become longer.
 fn short(bounds: Bounds) -> Bounds {
     Bounds {
         begins_short: true,
@@ -203,45 +202,45 @@ fn short(bounds: Bounds) -> Bounds {
     }
 }
 
-/// Wider bounds for a long search at night.
+/// Reads a bound from the environment, for longer searches.
 fn limit(name: &str) -> Option<u8> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// So many states of a slice are looked at where nothing may be found; `SIM_LEASE_MOST` for more.
+/// Maximum number of states per search of the correct protocol. `SIM_LEASE_MOST` overrides it.
 const MOST: usize = 300_000;
 
-/// Every mutant is found within so many.
+/// Every mutant must be caught within this many states.
 const MOST_OF_A_MUTANT: usize = 6_000_000;
 
 fn must_hold(name: &str, bounds: &Bounds) {
-    let most = std::env::var("SIM_LEASE_MOST")
+    let max_states = std::env::var("SIM_LEASE_MOST")
         .ok()
         .and_then(|text| text.parse().ok());
-    let found = search(bounds, Wrong::Nothing, most.unwrap_or(MOST));
-    let how_far = if found.is_complete {
+    let result = search(bounds, Wrong::Nothing, max_states.unwrap_or(MOST));
+    let completeness = if result.is_complete {
         "complete"
     } else {
-        "stopped: none to this depth"
+        "truncated, no violation up to this depth"
     };
     println!(
-        "{name}: {} states, {} steps, depth {}, {how_far}; {bounds:?}",
-        found.states, found.edges, found.depth
+        "{name}: {} states, {} steps, depth {}, {completeness}; {bounds:?}",
+        result.states, result.edges, result.depth
     );
-    if let Some(way) = found.counterexample {
-        panic!("{name}: two primaries after {way:#?}");
+    if let Some(path) = result.counterexample {
+        panic!("{name}: two primaries after {path:#?}");
     }
 }
 
-fn must_fail(wrong: Wrong, bounds: &Bounds) {
-    let found = search(bounds, wrong, MOST_OF_A_MUTANT);
-    let Some(way) = found.counterexample else {
-        panic!("{wrong:?} survives {} states, {bounds:?}", found.states);
+fn must_fail(mutant: Wrong, bounds: &Bounds) {
+    let result = search(bounds, mutant, MOST_OF_A_MUTANT);
+    let Some(path) = result.counterexample else {
+        panic!("{mutant:?} survives {} states, {bounds:?}", result.states);
     };
     println!(
-        "{wrong:?} is caught in {} steps: two primaries; {} states: {way:?}",
-        way.len(),
-        found.states
+        "{mutant:?} is caught in {} steps: two primaries; {} states: {path:?}",
+        path.len(),
+        result.states
     );
 }
 
@@ -421,8 +420,8 @@ fn a_lease_length_that_is_not_in_the_answer_is_caught() {
     );
 }
 
-/// Found while this was written: the wait of a leader that restarted counted the lease length it
-/// had applied by then, not what an entry it had yet to apply again made of it.
+/// A restarted leader must also wait for a lease length set by an entry that it has yet to
+/// re-apply.
 #[test]
 fn a_longer_lease_applied_only_after_the_restart_is_caught() {
     must_fail(
@@ -458,8 +457,8 @@ fn a_leader_that_is_ready_at_once_after_a_restart_is_caught() {
     );
 }
 
-/// A Grant that nobody renewed is revoked and passed on without a wait: whoever takes it for permission
-/// comes late.
+/// A grant that was never renewed is revoked and reassigned without a wait, so a member that
+/// promotes on the grant alone may be too late.
 #[test]
 fn a_promotion_without_a_renewal_is_caught() {
     must_fail(

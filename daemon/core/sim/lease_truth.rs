@@ -1,4 +1,4 @@
-//! The few truths of the lease model, each made by the core's own `apply` and kept once.
+//! Interns the cluster states of the lease model, which the core's `apply` produces.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use cluster_core::model::{
 
 use crate::lease_model::member_name;
 
-/// What can be committed.
+/// A command that the model can commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Change {
     Noop,
@@ -24,7 +24,7 @@ pub enum Change {
     OtherPreset,
 }
 
-/// Every truth met so far, by number.
+/// All cluster states seen so far, by ID.
 pub struct Truths {
     states: Vec<ClusterState>,
     numbers: BTreeMap<String, u16>,
@@ -37,15 +37,15 @@ fn done(state: &mut ClusterState, command: Command) {
         at_unix_ms: 0,
         command,
     };
-    // A command that comes too late is rejected and changes nothing.
+    // A stale command is rejected and changes nothing.
     let _ = apply(state, 1, &stamp);
-    // What is for people only would keep equal truths apart.
+    // The history would make otherwise equal states differ.
     state.history.clear();
 }
 
 impl Truths {
     pub fn new(begins_short: bool) -> Truths {
-        let mut truths = Truths {
+        let mut cache = Truths {
             states: Vec::new(),
             numbers: BTreeMap::new(),
             after: BTreeMap::new(),
@@ -67,13 +67,13 @@ impl Truths {
             Command::Form {
                 identity: Identity {
                     id: ClusterId("search".to_owned()),
-                    name: "search".parse().expect("a good name"),
+                    name: "search".parse().expect("valid name"),
                     generation: Generation(1),
                 },
                 members: members.collect(),
                 settings: Box::new(Settings {
                     preset,
-                    // The lease alone: no rule holds anything up.
+                    // Only the lease is modelled, so no sync quorum may block a grant.
                     mode: Mode::Async,
                     ..Settings::default()
                 }),
@@ -109,52 +109,52 @@ impl Truths {
         let grant = grant(&state, 0);
         done(&mut state, grant);
         assert_eq!(state.epoch(), Epoch(1));
-        truths.keep(state);
-        truths
+        cache.keep(state);
+        cache
     }
 
     fn keep(&mut self, state: ClusterState) -> u16 {
         let text = format!("{state:?}");
         let next = self.states.len() as u16;
-        let number = *self.numbers.entry(text).or_insert(next);
-        if number == next {
+        let id = *self.numbers.entry(text).or_insert(next);
+        if id == next {
             self.states.push(state);
         }
-        number
+        id
     }
 
     pub fn first(&self) -> u16 {
         0
     }
 
-    pub fn get(&self, number: u16) -> &ClusterState {
-        &self.states[usize::from(number)]
+    pub fn get(&self, id: u16) -> &ClusterState {
+        &self.states[usize::from(id)]
     }
 
-    pub fn epoch(&self, number: u16) -> u8 {
-        self.get(number).epoch().0 as u8
+    pub fn epoch(&self, id: u16) -> u8 {
+        self.get(id).epoch().0 as u8
     }
 
-    pub fn holder(&self, number: u16) -> usize {
+    pub fn holder(&self, id: u16) -> usize {
         let holder = self
-            .get(number)
+            .get(id)
             .reign
             .as_ref()
             .map(|reign| reign.holder.as_str());
         usize::from(holder == Some("b"))
     }
 
-    /// Epoch and holder, while granted.
-    pub fn granted(&self, number: u16) -> Option<(u8, usize)> {
-        let is_granted = self.get(number).granted().is_some();
-        is_granted.then(|| (self.epoch(number), self.holder(number)))
+    /// Returns the epoch and its holder, while the epoch is granted.
+    pub fn granted(&self, id: u16) -> Option<(u8, usize)> {
+        let is_granted = self.get(id).granted().is_some();
+        is_granted.then(|| (self.epoch(id), self.holder(id)))
     }
 
-    pub fn apply(&mut self, number: u16, change: Change) -> u16 {
-        if let Some(known) = self.after.get(&(number, change)) {
+    pub fn apply(&mut self, id: u16, change: Change) -> u16 {
+        if let Some(known) = self.after.get(&(id, change)) {
             return *known;
         }
-        let mut state = self.get(number).clone();
+        let mut state = self.get(id).clone();
         let epoch = state.epoch();
         let command = match change {
             Change::Noop => Command::Noop {
@@ -182,7 +182,7 @@ impl Truths {
             },
         };
         done(&mut state, command);
-        // These texts and counters do not matter to the lease.
+        // Older sync quorums are irrelevant to the lease.
         if state
             .reign
             .as_ref()
@@ -191,7 +191,7 @@ impl Truths {
             state.live_rules.drain(..state.live_rules.len() - 1);
         }
         let after = self.keep(state);
-        self.after.insert((number, change), after);
+        self.after.insert((id, change), after);
         after
     }
 }

@@ -1,5 +1,5 @@
-//! Restarts in place that record lower values of parameters: a clean stop, and a run without clients whose
-//! records lie behind the position that was granted.
+//! Restarts that lower parameters: a clean stop, then a run without clients that writes its WAL
+//! records after the granted LSN.
 
 use cluster_core::model::member::{Pending, PendingRestart};
 use cluster_core::model::view::{Lowering, LoweringRun};
@@ -9,28 +9,29 @@ use crate::network::{MS, Micros};
 use crate::postgres::Postgres;
 use crate::world::World;
 
-/// What a clean stop and the run write: a checkpoint; the lower values and another one.
+/// WAL bytes. A clean stop writes a checkpoint; the run writes the new values and another
+/// checkpoint.
 const CHECKPOINT: u64 = 120;
 const VALUES: u64 = 72;
 
-/// What a primary tells that waits for such a restart.
+/// Returns the pending restart that a primary reports for a lowered parameter.
 pub fn pending(postgres: &Postgres) -> Option<Pending> {
     postgres.writable()?;
     postgres.data.as_ref().filter(|data| data.waits_to_lower)?;
-    let what = PendingRestart {
+    let change = PendingRestart {
         name: "max_connections".to_owned(),
         from: "100".to_owned(),
         to: "50".to_owned(),
         is_held: true,
     };
     Some(Pending {
-        what: vec![what],
+        what: vec![change],
         ..Pending::default()
     })
 }
 
 impl World {
-    /// Every other restart of a primary is for lower values. No random number is drawn for it.
+    /// Makes every second restart of a primary lower a parameter, without drawing a random number.
     pub fn may_lower(&mut self, kind: &RequestKind) {
         if let RequestKind::Restart { member } = kind
             && self.next_number.is_multiple_of(2)
@@ -40,7 +41,7 @@ impl World {
         }
     }
 
-    /// The configuration has lower values than WAL has recorded.
+    /// Configures a lower value than the one recorded in WAL.
     pub fn wants_lower(&mut self, node: usize) {
         let postgres = &mut self.nodes[node].postgres;
         if postgres.writable().is_some()
@@ -81,10 +82,10 @@ impl World {
         }
     }
 
-    /// Killed after its first step it has written something, and has not ended cleanly; after its second
-    /// it is done and nobody knows.
+    /// Runs one step. A crash after the first step leaves new WAL and an unclean shutdown. A crash
+    /// after the second loses only the daemon's knowledge that the run succeeded.
     pub fn lower_parameters(&mut self, node: usize, start: Lsn, step: u8) -> Option<Micros> {
-        let takes = self.random.between(50 * MS, 400 * MS);
+        let duration = self.random.between(50 * MS, 400 * MS);
         let host = &mut self.nodes[node];
         let data = host.postgres.data.as_mut()?;
         match step {
@@ -94,7 +95,7 @@ impl World {
                 data.ended_clean = false;
                 data.end.0 += VALUES;
                 host.mind.seal = None;
-                Some(takes)
+                Some(duration)
             }
             1 if host.postgres.tool_runs => {
                 data.end.0 += CHECKPOINT;

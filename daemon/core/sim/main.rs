@@ -1,11 +1,11 @@
-//! The simulation of whole clusters on the core's own functions: random schedules with faults
-//! (properties in `checks/`), named situations (`cases/`), and the lease searched exhaustively.
+//! Deterministic simulation of whole clusters on the core's decision functions: random fault
+//! schedules, recorded cases (`cases/`) and an exhaustive search of the lease protocol.
 //!
-//! `cargo xtask sim` runs as many schedules as one wants, or one and tells everything.
+//! `cargo xtask sim` runs any number of schedules, or traces a single one.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "the drivers read seeds from the environment and time themselves; the core does not"
+    reason = "the test drivers read seeds from the environment and measure time; the core does not"
 )]
 
 mod actions;

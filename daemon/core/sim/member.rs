@@ -1,5 +1,5 @@
-//! A member's daemon: applies the log, renews, asks `decide_member`, reports; and the guard beside
-//! it. A thin shell: it decides nothing itself.
+//! A member's daemon and guard. The daemon applies the log, renews its lease and reports, and
+//! leaves all decisions to `decide_member`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,27 +20,27 @@ use crate::network::{MS, Message, Micros, SECOND};
 use crate::postgres::{Process, Upstream};
 use crate::world::{Event, Guard, Lead, Mind, TICK, World};
 
-/// What one look at a member gave.
+/// One observation of a member.
 pub struct Look {
     pub state: Rc<ClusterState>,
     pub postgres: PostgresStatus,
     pub set: ProcessSet,
-    /// Most are as they should be, and this is large.
+    /// `None` if healthy. Boxed because it is large and usually absent.
     pub health: Option<Box<Health>>,
     pub busy: Option<Busy>,
 }
 
-/// A member's loop looks again so soon when nothing happens, as the real one does: clients write, or nobody does.
-/// Least and most.
+/// Minimum and maximum interval of an idle member loop. These match the daemon's intervals with and
+/// without client writes.
 const CALM: (Micros, Micros) = (170 * MS, 430 * MS);
-/// The same while something is under way: what happens to its server wakes it here.
+/// The interval while an operation is in progress. Changes of the server also wake the loop.
 const BRISK: (Micros, Micros) = (40 * MS, 90 * MS);
 
-/// Disks have room for two copies here: nobody asks what the others have.
+/// Simulated disks have space for two copies, so the other members' reports are not needed.
 static NO_REPORTS: BTreeMap<MemberName, Seen> = BTreeMap::new();
 
 impl World {
-    /// One turn of all loops of a daemon.
+    /// Runs one iteration of each of the daemon's loops.
     pub fn daemon_turn(&mut self, node: usize) {
         self.apply_committed(node);
         let now = self.local(node);
@@ -61,8 +61,8 @@ impl World {
             self.set_rule(node);
             self.advance_work(node);
             self.advance_doing(node);
-            let mind = &self.nodes[node].mind;
-            if self.answers(node) && (mind.is_dirty || mind.next_decision <= self.now) {
+            let daemon = &self.nodes[node].mind;
+            if self.answers(node) && (daemon.is_dirty || daemon.next_decision <= self.now) {
                 self.decide(node);
             }
             self.do_chores(node);
@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    /// Applies what is known to be committed; now and then it lags.
+    /// Applies committed entries, with an occasional lag.
     fn apply_committed(&mut self, node: usize) {
         let raft = &self.nodes[node].raft;
         let lags = raft.applied < raft.committed && self.random.chance(self.plan.apply_lag);
@@ -80,41 +80,41 @@ impl World {
             return;
         }
         while self.nodes[node].raft.applied < self.nodes[node].raft.committed {
-            let place = self.nodes[node].raft.applied;
+            let index = self.nodes[node].raft.applied;
             self.nodes[node].raft.applied += 1;
             self.nodes[node].mind.is_dirty = true;
             self.nodes[node].lead.next_decision = self.now;
-            self.applied_one(node, place);
+            self.applied_one(node, index);
         }
         let raft = &self.nodes[node].raft;
         let is_current = match self.nodes[node].mind.current_from {
             Some(from) => raft.applied >= from,
             None => false,
         };
-        let mind = &mut self.nodes[node].mind;
-        mind.is_current = mind.is_current || is_current;
+        let daemon = &mut self.nodes[node].mind;
+        daemon.is_current = daemon.is_current || is_current;
     }
 
-    fn applied_one(&mut self, node: usize, place: usize) {
-        let id = self.truth.committed[place];
+    fn applied_one(&mut self, node: usize, index: usize) {
+        let id = self.truth.committed[index];
         let entry = self.truth.arena[id as usize].clone();
-        let is_done = self.truth.outcomes[place].is_ok();
+        let is_done = self.truth.outcomes[index].is_ok();
         let now = self.local(node);
-        let state = Rc::clone(&self.truth.states[place + 1]);
-        let lead = &mut self.nodes[node].lead;
-        lead.granter.pass(now, TICK);
+        let state = Rc::clone(&self.truth.states[index + 1]);
+        let leader_state = &mut self.nodes[node].lead;
+        leader_state.granter.pass(now, TICK);
         if is_done && matches!(entry.stamp.command, Command::Grant(_)) {
-            lead.granter.granted();
-            lead.grants.push(now);
+            leader_state.granter.granted();
+            leader_state.grants.push(now);
         }
         if is_done && matches!(entry.stamp.command, Command::SetPreset { .. }) {
-            lead.lease_set_at = lead.granter.stamp();
+            leader_state.lease_set_at = leader_state.granter.stamp();
         }
         if let Some(reign) = &state.reign
             && reign.phase != Phase::Granted
-            && lead.ended.is_none_or(|(epoch, _)| epoch != reign.epoch)
+            && leader_state.ended.is_none_or(|(epoch, _)| epoch != reign.epoch)
         {
-            lead.ended = Some((reign.epoch, now));
+            leader_state.ended = Some((reign.epoch, now));
         }
         if self.nodes[node].raft.noop == Some(id)
             && self.nodes[node].raft.leading == Some(entry.vote)
@@ -131,22 +131,22 @@ impl World {
         }
     }
 
-    /// Observes this member, who confirms its commits included.
+    /// Observes the member, including its synchronous standbys.
     pub fn look(&mut self, node: usize) -> Look {
-        let mut look = self.glance(node);
-        if let PostgresStatus::Primary(primary) = &mut look.postgres {
+        let mut observation = self.glance(node);
+        if let PostgresStatus::Primary(primary) = &mut observation.postgres {
             self.fill_primary(node, primary);
         }
-        look
+        observation
     }
 
-    /// The same without who confirms its commits.
+    /// Observes the member, without its synchronous standbys.
     fn glance(&mut self, node: usize) -> Look {
-        let unseen = self.random.chance(4) && !self.plan.is_clear_sighted;
+        let probe_fails = self.random.chance(4) && !self.plan.is_clear_sighted;
         let host = &self.nodes[node];
         let is_marked = host.durable.marker.is_some();
         let mut postgres = host.postgres.status(self.now, &self.names);
-        if unseen && host.postgres.runs() && host.postgres.wedged_since.is_none() {
+        if probe_fails && host.postgres.runs() && host.postgres.wedged_since.is_none() {
             postgres = PostgresStatus::Unknown {
                 why: "no answer yet".to_owned(),
             };
@@ -166,7 +166,7 @@ impl World {
         }
         let set = ProcessSet {
             is_empty: host.postgres.set_is_empty(),
-            // The guard forgets it with the last process.
+            // The guard disarms when the last process exits.
             armed: host.guard.armed.filter(|_| host.postgres.runs()),
             has_foreign: host.postgres.is_foreign,
             guard_answers: true,
@@ -199,27 +199,27 @@ impl World {
         }
     }
 
-    /// The core's view of that look.
-    pub fn view<'a>(&'a self, node: usize, look: &'a Look) -> MemberView<'a> {
+    /// Builds the core's view from an observation.
+    pub fn view<'a>(&'a self, node: usize, observation: &'a Look) -> MemberView<'a> {
         let host = &self.nodes[node];
         MemberView {
             now: self.local(node),
             me: &host.name,
             is_witness: host.kind == MemberKind::Witness,
-            state: &look.state,
+            state: &observation.state,
             truth_is_current: host.mind.is_current,
-            times: look.state.settings.times(),
+            times: observation.state.settings.times(),
             durable: &host.durable,
-            postgres: &look.postgres,
+            postgres: &observation.postgres,
             system_identifier: host
                 .postgres
                 .data
                 .as_ref()
                 .map(|data| data.system_identifier),
-            set: &look.set,
+            set: &observation.set,
             holder: &host.holder,
-            health: look.health.as_deref().unwrap_or(&self.good_health),
-            busy: look.busy.as_ref(),
+            health: observation.health.as_deref().unwrap_or(&self.good_health),
+            busy: observation.busy.as_ref(),
             seal: host.mind.seal.as_ref(),
             is_prepared: host.mind.is_prepared,
             drained: host.mind.drained.as_ref(),
@@ -249,17 +249,17 @@ impl World {
         }
     }
 
-    /// A running standby that receives nothing and has read everything is sealed where it stands.
-    fn observe_seal(&mut self, node: usize, look: &Look) {
+    /// Seals a running standby that has no WAL receiver and has replayed all its WAL.
+    fn observe_seal(&mut self, node: usize, observation: &Look) {
         let host = &mut self.nodes[node];
         let is_used_up = host.durable.used >= host.durable.min_epoch;
         let Some(incarnation) = host.durable.incarnation.filter(|_| !is_used_up) else {
             host.mind.seal = None;
             return;
         };
-        if let PostgresStatus::Standby(standby) = &look.postgres {
-            let is_still = standby.follows.is_none() && standby.receiver.is_none();
-            host.mind.seal = (is_still && standby.at_end_of_wal).then(|| SealReport {
+        if let PostgresStatus::Standby(standby) = &observation.postgres {
+            let is_detached = standby.follows.is_none() && standby.receiver.is_none();
+            host.mind.seal = (is_detached && standby.at_end_of_wal).then(|| SealReport {
                 member: host.name.clone(),
                 incarnation,
                 target: host.durable.min_epoch,
@@ -268,50 +268,50 @@ impl World {
                 is_running: true,
             });
         } else if let (PostgresStatus::Stopped(_), Some(seal)) =
-            (&look.postgres, &mut host.mind.seal)
+            (&observation.postgres, &mut host.mind.seal)
         {
             seal.is_running = false;
         }
     }
 
     fn decide(&mut self, node: usize) {
-        let look = self.look(node);
-        let seen = names::postgres(&look.postgres);
+        let observation = self.look(node);
+        let seen = names::postgres(&observation.postgres);
         self.note_seen(node, seen);
-        self.nodes[node].mind.renews = wants_renewal(&self.view(node, &look));
-        // While a step is under way only what must stop is asked for.
-        let is_primary = matches!(look.postgres, PostgresStatus::Primary(_));
-        let doing = self.nodes[node]
+        self.nodes[node].mind.renews = wants_renewal(&self.view(node, &observation));
+        // While an action is in progress, decide only if the action could be preempted.
+        let is_primary = matches!(observation.postgres, PostgresStatus::Primary(_));
+        let running = self.nodes[node]
             .mind
             .doing
             .as_ref()
-            .map(|doing| &doing.action);
-        if doing.is_some_and(|doing| !is_primary && !matches!(doing, Action::Drain { .. })) {
+            .map(|running| &running.action);
+        if running.is_some_and(|running| !is_primary && !matches!(running, Action::Drain { .. })) {
             self.look_again(node, BRISK);
             return;
         }
-        self.observe_seal(node, &look);
-        let mind = &mut self.nodes[node].mind;
-        let (mut retries, mut pause) = (std::mem::take(&mut mind.retries), mind.pause);
-        let view = self.view(node, &look);
+        self.observe_seal(node, &observation);
+        let daemon = &mut self.nodes[node].mind;
+        let (mut retries, mut pause) = (std::mem::take(&mut daemon.retries), daemon.pause);
+        let view = self.view(node, &observation);
         retries.observe(view.postgres, view.now, String::new);
         let verdict = retries.review(&view, pause.review(&view, decide_member(&view)));
-        let mind = &mut self.nodes[node].mind;
-        (mind.retries, mind.pause) = (retries, pause);
-        let may_rest = member_may_rest(&look.state, Some(verdict.reason.code()));
+        let daemon = &mut self.nodes[node].mind;
+        (daemon.retries, daemon.pause) = (retries, pause);
+        let may_rest = member_may_rest(&observation.state, Some(verdict.reason.code()));
         self.look_again(node, if may_rest { CALM } else { BRISK });
         self.note_verdict(node, &verdict);
         self.take_up(node, verdict.action, is_primary);
     }
 
-    /// When the loop turns next, if nothing wakes it; and with it the keeper of the rule.
-    fn look_again(&mut self, node: usize, (least, most): (Micros, Micros)) {
-        let pause = self.random.between(least, most);
+    /// Schedules the next iteration of the member loop, and wakes the sync quorum setter.
+    fn look_again(&mut self, node: usize, (min, max): (Micros, Micros)) {
+        let pause = self.random.between(min, max);
         let host = &mut self.nodes[node];
         host.mind.next_decision = self.now + pause;
         host.mind.is_dirty = false;
         host.mind.next_rule = host.mind.next_rule.min(self.now);
-        // The lease thread asks for the stop when it is time, whatever the loop does.
+        // The lease thread requests the stop on time, independently of the loop.
         let stop_soft = self.truth.states[host.raft.applied]
             .settings
             .times()
@@ -322,7 +322,7 @@ impl World {
         }
     }
 
-    /// Its server is something else than at the last decision.
+    /// Counts a change of the server's status since the last decision.
     fn note_seen(&mut self, node: usize, seen: &'static str) {
         if seen == "unknown" {
             return;
@@ -338,10 +338,10 @@ impl World {
             return;
         }
         self.nodes[node].mind.next_decision = self.now + SECOND;
-        let look = self.look(node);
-        let verdict = decide_member(&self.view(node, &look));
+        let observation = self.look(node);
+        let verdict = decide_member(&self.view(node, &observation));
         if verdict.action != Action::Idle {
-            self.violated("a witness acts");
+            self.violated("a witness was given an action");
         }
         self.coverage.count("reason", verdict.reason.code());
     }
@@ -358,16 +358,16 @@ impl World {
         }
     }
 
-    /// The lease thread: renew when it is time.
+    /// The lease thread: sends a renewal when one is due.
     fn keep_lease(&mut self, node: usize) {
-        let mind = &self.nodes[node].mind;
-        let Some(epoch) = mind.renews.filter(|_| mind.next_renewal <= self.now) else {
+        let daemon = &self.nodes[node].mind;
+        let Some(epoch) = daemon.renews.filter(|_| daemon.next_renewal <= self.now) else {
             return;
         };
         let renew = self.state_of(node).settings.times().renew;
         let (from, start, sent) = (node, self.nodes[node].start, self.local(node));
         self.nodes[node].mind.next_renewal = self.now + renew.as_micros() as Micros;
-        self.coverage.count("world", "renewal asked");
+        self.coverage.count("world", "renewal requested");
         if let Some(leader) = self.nodes[node].raft.leader {
             self.send(
                 node,
@@ -382,7 +382,7 @@ impl World {
         }
     }
 
-    /// A message arrives at a daemon that works.
+    /// Handles a message on a running daemon.
     pub fn receive(&mut self, node: usize, message: Message) {
         match message {
             Message::Renew {
@@ -437,7 +437,7 @@ impl World {
         }
     }
 
-    /// The guard takes deadlines for the epoch of its process set only, and only forwards.
+    /// The guard accepts only later deadlines, and only for the epoch it is armed for.
     fn extend_guard(&mut self, node: usize, epoch: Epoch, stop_hard: Duration) {
         let deadline = self.nodes[node].holder.valid_until;
         let guard = &mut self.nodes[node].guard;
@@ -448,7 +448,7 @@ impl World {
         self.set_guard_timer(node);
     }
 
-    /// Arms it before a promotion.
+    /// Arms the guard before a promotion.
     pub fn arm_guard(&mut self, node: usize, epoch: Epoch) -> bool {
         let stop_hard = self.state_of(node).settings.times().stop_hard;
         let deadline = self.nodes[node].holder.valid_until;
@@ -474,7 +474,7 @@ impl World {
         self.after(delay, Event::Guard { node });
     }
 
-    /// Kills when the deadline is near, whatever the daemon does.
+    /// Kills PostgreSQL when the deadline is near, independently of the daemon.
     pub fn mind_guard(&mut self, node: usize) {
         let now = self.local_of_guard(node);
         let host = &self.nodes[node];
@@ -498,12 +498,12 @@ impl World {
             });
         }
         self.nodes[node].guard.burnt = armed;
-        let takes = self.random.between(MS, 90 * MS);
-        let at = self.now + takes;
+        let duration = self.random.between(MS, 90 * MS);
+        let at = self.now + duration;
         self.nodes[node].postgres.begin_to_die(at, false);
     }
 
-    /// PostgreSQL and the guard go on without the daemon.
+    /// Advances PostgreSQL and the guard, which run without the daemon.
     pub fn advance_postgres(&mut self, node: usize) {
         if self.nodes[node].guard.armed.is_some() {
             self.mind_guard(node);
@@ -523,7 +523,7 @@ impl World {
         }
     }
 
-    /// Clients write on whatever lets them; receivers take what their upstream has.
+    /// Clients write to every open primary, and WAL receivers fetch from their upstream.
     pub fn stream_wal(&mut self) {
         for node in 0..self.nodes.len() {
             let host = &self.nodes[node];
@@ -571,7 +571,7 @@ impl World {
         if !is_connected {
             if let Process::Recovery(recovery) = &mut self.nodes[node].postgres.process {
                 recovery.is_streaming = false;
-                // A receiver that cannot connect goes, and comes again.
+                // A WAL receiver that cannot connect exits and is started again.
                 recovery.receiver = None;
             }
             return;
@@ -585,7 +585,7 @@ impl World {
             return;
         };
         let before = data.end;
-        let is_told_to_stop = recovery.follows.is_none();
+        let is_detaching = recovery.follows.is_none();
         recovery.receiver.get_or_insert(upstream);
         recovery.is_streaming = true;
         if !is_slow {
@@ -600,9 +600,9 @@ impl World {
             data.redo = recovery.replayed;
         }
         if has_grown {
-            if is_told_to_stop {
+            if is_detaching {
                 self.coverage
-                    .count("world", "received after the order to stop");
+                    .count("world", "received WAL while detaching");
             }
             self.check_received(node, upstream.epoch);
         }
@@ -631,11 +631,11 @@ impl World {
         let Some(leader) = self.nodes[node].raft.leader else {
             return;
         };
-        let mut look = self.look(node);
-        self.observe_seal(node, &look);
-        let mut health = look.health.take().map(|it| *it).unwrap_or_default();
-        self.add_health(node, &look.postgres, &mut health);
-        health.integrity = self.scrub(node, &look.postgres);
+        let mut observation = self.look(node);
+        self.observe_seal(node, &observation);
+        let mut health = observation.health.take().map(|boxed| *boxed).unwrap_or_default();
+        self.add_health(node, &observation.postgres, &mut health);
+        health.integrity = self.scrub(node, &observation.postgres);
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);
         let aside = self.nodes[node].durable.aside.as_ref();
         health.keeps_aside = aside.and_then(|aside| aside.whole().cloned());
@@ -663,16 +663,16 @@ impl World {
                 .as_ref()
                 .map(|data| data.system_identifier),
             server_version: Some(150_000),
-            postgres: look.postgres,
+            postgres: observation.postgres,
             min_epoch: host.durable.min_epoch,
             used: host.durable.used,
             seal,
-            set_is_empty: look.set.is_empty,
+            set_is_empty: observation.set.is_empty,
             lease_left_ms: None,
             applied_index: host.raft.applied as u64,
             not_promotable: Vec::from_iter(failure.map(str::to_owned)),
             health,
-            busy: look.busy,
+            busy: observation.busy,
             hears: Vec::new(),
             drained: host.mind.drained.clone(),
             done_request: host.mind.done_request.clone(),
@@ -683,7 +683,7 @@ impl World {
         if let Some(seal) = &report.seal {
             self.check_seal(node, &seal.clone());
         }
-        // Marks are a second line of defense, and would hide some mutants.
+        // Flush marks are a second line of defense, and would hide some mutants.
         if self.mutant == Mutant::None {
             self.exchange_flush_marks(node, leader, &mut report);
         }
@@ -705,7 +705,7 @@ impl World {
         self.nodes[node].flush_marks = marks;
     }
 
-    /// The daemon dies; what is durable, the guard and PostgreSQL stay.
+    /// Crashes the daemon. Durable state, the guard and PostgreSQL survive.
     pub fn crash_daemon(&mut self, node: usize) {
         self.say(node, || "clusterd dies".to_owned());
         let keeps_tool = self.random.chance(500);
@@ -726,9 +726,9 @@ impl World {
         host.raft.leading = None;
         host.postgres.tool_runs = host.postgres.tool_runs && keeps_tool;
         host.dies_after_steps = None;
-        if let Some(library) = &mut self.library {
+        if let Some(real_raft) = &mut self.library {
             host.raft.log.truncate(host.raft.applied);
-            library.stop(node);
+            real_raft.stop(node);
         }
     }
 
@@ -755,29 +755,29 @@ impl World {
             host.holder.epoch = epoch;
             host.holder.valid_until = host.guard.deadline;
         }
-        if let Some(library) = &mut self.library {
+        if let Some(real_raft) = &mut self.library {
             if !host.raft.is_wiped {
                 let times = self.truth.states[host.raft.applied].settings.times();
-                library.start(node, host.id, &times, host.raft.applied);
+                real_raft.start(node, host.id, &times, host.raft.applied);
             }
             return;
         }
         let own = host.raft.ballot.filter(|vote| vote.node == host.id.0);
-        // openraft resumes the leadership of its term, when it had won it.
+        // openraft resumes leadership of a term that the node had won.
         if let Some(vote) = own
             && resumes
             && host
                 .raft
                 .log
                 .iter()
-                .any(|place| self.truth.arena[*place as usize].vote == vote)
+                .any(|entry_id| self.truth.arena[*entry_id as usize].vote == vote)
         {
             self.coverage.count("world", "leader resumed its term");
             self.become_leader(node, vote);
         }
     }
 
-    /// The whole host dies.
+    /// Crashes the host.
     pub fn crash_host(&mut self, node: usize) {
         if self.nodes[node].daemon_up {
             self.crash_daemon(node);
@@ -813,8 +813,8 @@ impl World {
         host.clock.boot(self.now);
         host.guard_clock.boot(self.now);
         if self.random.chance(self.plan.damage) {
-            // A damaged directory is no copy any more: not the last one. Nor one of before a restore, to which
-            // an operator may go back.
+            // A damaged directory loses its data, so spare the last copy, and any copy that undoing
+            // a restore may need.
             let may_lose = self.open_restore().is_none()
                 && self.open_primary().is_some_and(|primary| primary != node);
             let clone_would_cure = may_lose && self.random.chance(500);
@@ -824,7 +824,7 @@ impl World {
         self.start_daemon(node);
     }
 
-    /// A frozen daemon, or a frozen host, goes on.
+    /// Resumes a frozen daemon or host.
     pub fn thaw(&mut self, node: usize, is_host: bool) {
         let stop_hard = self.state_of(node).settings.times().stop_hard.as_micros() as Micros;
         let host = &mut self.nodes[node];
@@ -838,7 +838,7 @@ impl World {
         if guard.armed.is_some() && self.local_of_guard(node) > guard.deadline {
             self.coverage.count("world", "thawed after its lease");
         }
-        // The guard's timer fires first thing.
+        // The guard's timer fires first.
         self.mind_guard(node);
         if !self.answers(node) {
             return;

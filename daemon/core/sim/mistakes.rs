@@ -1,4 +1,4 @@
-//! Mutants: what a wrong design would do in the place of the core's own functions. `mutants.rs` holds that
+//! Mutants: deliberate bugs that replace the core's behavior. The tests in `mutants.rs` verify that
 //! each is caught.
 
 use std::rc::Rc;
@@ -10,44 +10,44 @@ use cluster_core::model::{ClusterState, Phase};
 use crate::network::{Micros, SECOND};
 use crate::world::World;
 
-/// Longer than any message takes here.
+/// Longer than any message is in flight.
 const UNDER_WAY: Micros = 2 * SECOND;
 
-/// A world made wrong on purpose: every check must be able to fail.
+/// A deliberate bug, which shows that a check can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// As it is.
+    /// No bug.
     None,
-    /// The guard lets a deadline pass.
+    /// The guard ignores its deadline.
     GuardNeverKills,
-    /// The leader grants another member before the old lease is over.
+    /// The leader grants another member before the old lease has expired.
     GrantWithoutWaiting,
-    /// A new leader takes the old primary's lease for over.
+    /// A new leader assumes that the old primary's lease has expired.
     NewLeaderDoesNotWait,
-    /// An epoch is used without a durable note, and so a second time after a crash.
+    /// An epoch is not durably marked as used, so it can be used again after a crash.
     PromoteWithoutUsed,
-    /// A receiver of WAL goes on after the seal, and nobody sees it.
+    /// A WAL receiver keeps running after the seal, undetected.
     ReceiverSurvivesDetach,
     /// A crashed primary is started as a primary.
     StartWithoutSignal,
-    /// Clients are let in before the new reign's start is on a write quorum.
+    /// Clients are admitted before the start of the new epoch is on a write quorum.
     OpenBeforeActivation,
-    /// A leader confirms renewals without asking anybody.
+    /// The leader confirms renewals without contacting a quorum.
     LeaderAnswersAlone,
-    /// A clone is taken from whoever is there, primary or not.
+    /// A clone is taken from a member that is not the primary.
     CloneFromAnybody,
-    /// Nobody is ever granted after the first.
+    /// No epoch is granted after the first.
     NobodyTakesOver,
-    /// Mode `sync`: PostgreSQL acknowledges what nobody confirmed.
+    /// In `sync` mode, PostgreSQL acknowledges commits that no standby has flushed.
     AcknowledgesAlone,
-    /// Mode `sync`: a standby's crash takes flushed WAL with it, and nobody notices.
+    /// In `sync` mode, a standby silently loses flushed WAL in a crash.
     DiskLies,
-    /// Durability by the clock: a sealed receiver goes on receiving, and seals count once the lease is
-    /// waited out. Right as long as clocks are.
+    /// A sealed standby keeps receiving, and seals count once the lease has expired. This is safe
+    /// only with correct clocks.
     SealsTrustTheLease,
-    /// Once the lease is waited out nobody has to block the live rules.
+    /// Once the lease has expired, the live sync quorums need not be blocked.
     LeaseReplacesBlocking,
-    /// Mode `strict` gives up the last standbys as `sync` does.
+    /// `strict` mode drops its last synchronous standbys, as `sync` mode does.
     StrictDegrades,
 }
 
@@ -70,7 +70,7 @@ impl Mutant {
         Mutant::StrictDegrades,
     ];
 
-    /// By its name.
+    /// Parses a mutant's name.
     pub fn read(name: &str) -> Option<Mutant> {
         let mut all = Mutant::ALL.into_iter();
         all.find(|mutant| format!("{mutant:?}") == name)
@@ -80,7 +80,7 @@ impl Mutant {
         self == Mutant::NewLeaderDoesNotWait
     }
 
-    /// A receiver goes on after the seal, and is not shown.
+    /// Whether a WAL receiver keeps running after the seal without being reported.
     pub fn receivers_survive(self) -> bool {
         matches!(
             self,
@@ -90,25 +90,25 @@ impl Mutant {
 }
 
 impl World {
-    /// The truth as a leader of a wrong design takes it.
-    pub fn mistaken(&mut self, node: usize, truth: &Rc<ClusterState>) -> Rc<ClusterState> {
+    /// Returns the cluster state as the mutant's leader sees it.
+    pub fn mistaken(&mut self, node: usize, actual: &Rc<ClusterState>) -> Rc<ClusterState> {
         let now = self.now;
-        let lead = &mut self.nodes[node].lead;
-        let is_over = lead.granter.lease_waited_out();
-        let is_released = truth
+        let leader_state = &mut self.nodes[node].lead;
+        let is_over = leader_state.granter.lease_waited_out();
+        let is_released = actual
             .reign
             .as_ref()
-            .is_none_or(|it| it.phase == Phase::Released);
-        lead.over_since = match lead.over_since {
+            .is_none_or(|epoch_state| epoch_state.phase == Phase::Released);
+        leader_state.over_since = match leader_state.over_since {
             Some(since) if is_over => Some(since),
             _ => is_over.then_some(now),
         };
-        let mut state = Rc::clone(truth);
+        let mut state = Rc::clone(actual);
         match self.mutant {
             Mutant::SealsTrustTheLease => {
-                // What was on its way when the lease ended has arrived.
-                let is_safe = lead.over_since.is_some_and(|at| now - at > UNDER_WAY);
-                for seen in lead
+                // Messages in flight when the lease expired have arrived by now.
+                let is_safe = leader_state.over_since.is_some_and(|at| now - at > UNDER_WAY);
+                for seen in leader_state
                     .reports
                     .values_mut()
                     .filter(|_| !is_safe && !is_released)
@@ -116,7 +116,7 @@ impl World {
                     seen.report.seal = None;
                 }
             }
-            Mutant::LeaseReplacesBlocking if is_over && truth.granted().is_none() => {
+            Mutant::LeaseReplacesBlocking if is_over && actual.granted().is_none() => {
                 Rc::make_mut(&mut state).live_rules.clear();
             }
             Mutant::StrictDegrades => Rc::make_mut(&mut state).settings.mode = Mode::Sync,
@@ -126,7 +126,7 @@ impl World {
     }
 }
 
-/// `apply`, or what a wrong design makes of it.
+/// Calls `apply`, as altered by the mutant.
 pub fn apply_as(
     mutant: Mutant,
     state: &mut ClusterState,

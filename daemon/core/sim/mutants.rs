@@ -1,15 +1,15 @@
-//! Worlds made wrong on purpose: each must be caught, by the property that is there for it.
+//! Verifies that each mutant is caught by the intended property.
 //!
-//! `cargo xtask mutants` runs them one by one, from any schedule on (`SIM_FIRST`).
+//! `cargo xtask mutants` runs them one at a time. `SIM_FIRST` sets the first seed.
 
 use crate::kinds::Kind;
 use crate::mistakes::Mutant;
 use crate::schedules::run;
 
-/// In so many schedules a mutant must be caught.
+/// A mutant must be caught within this many schedules.
 const MUTANT_SCHEDULES: u64 = 400;
 
-/// A world that is wrong must be caught, by the property that is there for it.
+/// Asserts that the mutant violates one of `properties`.
 fn must_be_caught(mutant: Mutant, properties: &[&str]) {
     must_be_caught_in(Kind::ASYNC, mutant, properties);
 }
@@ -129,11 +129,11 @@ fn a_lease_in_place_of_the_blocking_seals_is_caught() {
     );
 }
 
-/// What jumping clocks are simulated for: this design is right as long as they are.
+/// This mutant is safe with correct clocks, which is why clock jumps are simulated.
 #[test]
 fn seals_that_trust_the_lease_are_caught_when_clocks_jump_and_only_then() {
     let properties = ["S5:", "S6:"];
-    // A Grant mostly waits for all that are heard, so the clock alone seldom decides.
+    // A grant usually waits for all reachable members, so the clock alone rarely decides.
     let (kind, mutant) = (Kind::SYNC_JUMPS, Mutant::SealsTrustTheLease);
     must_be_caught_within(10 * MUTANT_SCHEDULES, kind, mutant, &properties);
     for seed in 1..=MUTANT_SCHEDULES {
@@ -142,6 +142,6 @@ fn seals_that_trust_the_lease_are_caught_when_clocks_jump_and_only_then() {
             .violations
             .iter()
             .find(|text| properties.iter().any(|property| text.contains(property)));
-        assert_eq!(lost, None, "seed {seed}: nothing but clocks went wrong");
+        assert_eq!(lost, None, "seed {seed}: data was lost without a clock fault");
     }
 }

@@ -1,11 +1,11 @@
-//! Short names of what is counted: commands, stages of a reign, steps of a request, conditions of a
-//! PostgreSQL. Each `match` is whole, so that whatever is new has to be thought of here.
+//! Coverage labels for commands, epoch stages, request steps and PostgreSQL states. Every `match`
+//! is exhaustive, so a new variant needs a label.
 
 use cluster_core::change::Command;
 use cluster_core::model::request::Step;
 use cluster_core::model::{ClusterState, Phase, PostgresStatus, RequestId};
 
-/// The command's name.
+/// Returns the command's name.
 pub fn command(command: &Command) -> &'static str {
     match command {
         Command::Form { .. } => "Form",
@@ -65,7 +65,7 @@ pub fn command(command: &Command) -> &'static str {
     }
 }
 
-/// Every name that [`command`] can give.
+/// Every name that [`command`] can return.
 pub const COMMANDS: &[&str] = &[
     "Form",
     "Noop",
@@ -123,7 +123,7 @@ pub const COMMANDS: &[&str] = &[
     "UndoRestore",
 ];
 
-/// How far the newest reign is.
+/// Returns the stage of the newest epoch.
 pub fn stage(state: &ClusterState) -> &'static str {
     match &state.reign {
         None => "none",
@@ -137,7 +137,7 @@ pub fn stage(state: &ClusterState) -> &'static str {
     }
 }
 
-/// How far a request is.
+/// Returns the step of a request.
 pub fn step(state: &ClusterState, id: &RequestId) -> &'static str {
     match state.requests.get(id).map(|request| &request.step) {
         None => "none",
@@ -150,7 +150,7 @@ pub fn step(state: &ClusterState, id: &RequestId) -> &'static str {
     }
 }
 
-/// What a member's PostgreSQL is.
+/// Returns the name of a PostgreSQL status.
 pub fn postgres(status: &PostgresStatus) -> &'static str {
     match status {
         PostgresStatus::Unknown { .. } => "unknown",

@@ -1,4 +1,4 @@
-//! Links between members: up or cut in each direction, slow or lossy; and what travels on them.
+//! Links between members, which can be cut per direction, slow or lossy, and the messages on them.
 
 use cluster_core::change::Command;
 use cluster_core::model::lease::{LeaderVote, Moment};
@@ -15,10 +15,10 @@ pub const MS: Micros = 1000;
 /// One second.
 pub const SECOND: Micros = 1_000_000;
 
-/// What one daemon sends another. Raft's log travels in `raft.rs`; the lease path is messages.
+/// A message between daemons. Log replication is modelled separately, in `raft.rs`.
 #[derive(Clone, Debug)]
 pub enum Message {
-    /// The holder's daemon asks for a renewal; `start` names its process.
+    /// The holder requests a renewal. `start` identifies the daemon process.
     Renew {
         from: usize,
         start: u32,
@@ -31,13 +31,13 @@ pub enum Message {
         vote: LeaderVote,
         round: u64,
     },
-    /// A voter's answer to it.
+    /// A voter's acknowledgement of a round.
     RoundAck {
         from: usize,
         vote: LeaderVote,
         round: u64,
     },
-    /// Confirmed.
+    /// The renewal is confirmed.
     Renewed {
         start: u32,
         epoch: Epoch,
@@ -45,16 +45,16 @@ pub enum Message {
         lease: Duration,
         newest: RuleId,
     },
-    /// Refused: the epoch does not stand any more.
+    /// The renewal is refused because the epoch has ended.
     Refused { start: u32, epoch: Epoch },
     /// A member's report.
     Report {
         from: usize,
         report: Box<MemberReport>,
     },
-    /// A command a member wants recorded.
+    /// A command that a member asks the leader to propose.
     Tell { command: Box<Command> },
-    /// The leader asks this member to campaign.
+    /// The leader asks this member to start an election.
     Elect,
 }
 
@@ -63,13 +63,13 @@ pub enum Message {
 pub struct Network {
     count: usize,
     cut: Vec<bool>,
-    /// Longest one-way delay.
+    /// Maximum one-way delay.
     pub slowest: Micros,
     /// Messages lost, per mille.
     pub loss: u64,
 }
 
-/// One way on a healthy network: at most half a heartbeat of `fast`.
+/// Maximum one-way delay on a healthy network: at most half a heartbeat of preset `fast`.
 const HEALTHY: Micros = 8 * MS;
 
 impl Network {
@@ -107,14 +107,14 @@ impl Network {
         }
     }
 
-    /// Every link works well again.
+    /// Repairs all links.
     pub fn heal(&mut self) {
         self.cut.iter_mut().for_each(|cut| *cut = false);
         self.slowest = HEALTHY;
         self.loss = 0;
     }
 
-    /// How long this message takes; none when it is lost.
+    /// Returns the delay of a message, or `None` if it is lost.
     pub fn delay(&self, random: &mut Random, from: usize, to: usize) -> Option<Micros> {
         if from == to {
             return Some(random.between(20, 200));

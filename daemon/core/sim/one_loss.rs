@@ -1,5 +1,4 @@
-//! Source: hazards 7, L5, and the issue: after a single loss writes go on by themselves; nobody has to
-//! be asked. One member of a healthy cluster is lost at any moment, for good.
+//! L5: when a healthy cluster permanently loses any one member, writes resume without an operator.
 
 use cluster_core::model::settings::Mode;
 
@@ -10,13 +9,13 @@ use crate::network::{MS, SECOND};
 use crate::random::Random;
 use crate::world::World;
 
-/// A lease of `lan` and its wait, an election, a promotion, a change of the rule.
+/// Covers a `lan` lease and its wait, an election, a promotion and a sync quorum change.
 const BOUND: u64 = 30 * SECOND;
 
-/// How many losses of each kind.
+/// Number of failures per kind.
 const LOSSES: u64 = 300;
 
-/// Loses one member. In `strict` there is one standby more than have to confirm.
+/// Fails one member. In `strict` mode, the cluster has one standby more than `k_min`.
 fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
     let mut random = Random::new(seed ^ 0x1055);
     let mut setup = setup_of(kind, seed, &mut random);
@@ -33,25 +32,25 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
         world.trace = Some(Vec::new());
     }
     world.must_become_well();
-    let moment = random.between(MS, 3 * SECOND);
-    world.run_until(world.now + moment);
+    let delay = random.between(MS, 3 * SECOND);
+    world.run_until(world.now + delay);
     let primary = world.open_primary();
     let any = random.index(world.nodes.len());
     let victim = primary.filter(|_| random.chance(600)).unwrap_or(any);
-    let what = match random.below(3) {
+    let fault_kind = match random.below(3) {
         0 => What::HostLost(victim),
         1 => What::HostFrozen(victim),
         _ => What::CutOff(victim),
     };
-    world.strike(&Fault { what, lasts: None });
+    world.strike(&Fault { what: fault_kind, lasts: None });
     let lost = world.now;
-    // What was open before the loss is no answer.
+    // A primary that is still open right after the failure does not count.
     world.run_until(lost + SECOND);
     while world.violations.is_empty() && !is_writable(&world, victim) {
         world.run_until(world.now + SECOND / 8);
         if world.now > lost + BOUND {
             let text = format!(
-                "L5: {} was lost, and nobody writes: {}; {:?}",
+                "L5: writes did not resume after the loss of {}: {}; {:?}",
                 world.names[victim],
                 world.unwell().join("; "),
                 world.truth.newest().live_rules
@@ -69,7 +68,7 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
     world.violations
 }
 
-/// Clients write somewhere else than on the lost member, and are answered.
+/// Whether a member other than `lost` accepts and acknowledges writes.
 fn is_writable(world: &World, lost: usize) -> bool {
     let mut open = (0..world.nodes.len()).filter(|node| {
         let host = &world.nodes[*node];
@@ -80,10 +79,10 @@ fn is_writable(world: &World, lost: usize) -> bool {
 }
 
 fn lose_many(kind: Kind) {
-    let told = std::env::var("SIM_TELL")
+    let traced_seed = std::env::var("SIM_TELL")
         .ok()
-        .and_then(|it| it.parse().ok());
-    for seed in told.map_or(1..=LOSSES, |seed: u64| seed..=seed) {
+        .and_then(|text| text.parse().ok());
+    for seed in traced_seed.map_or(1..=LOSSES, |seed: u64| seed..=seed) {
         let violations = lose_one(kind, seed);
         assert!(
             violations.is_empty(),

@@ -1,8 +1,7 @@
-//! One model of PostgreSQL, with behaviour: WAL as a line of timelines, a receiver that keeps
-//! delivering until it is gone, `standby.signal`, a promotion that takes time, crashes, a restart
-//! that forgets the receive position.
+//! A model of PostgreSQL: timeline history, a WAL receiver that delivers until it exits,
+//! `standby.signal`, promotions that take time, crashes, and restarts that forget the received LSN.
 //!
-//! The one surprise: asked to die is not dead. A dying server takes writes until it is gone.
+//! Stopping is not instantaneous: a server accepts writes until its processes have exited.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +12,22 @@ use cluster_core::model::{Epoch, Lsn, MemberName, PostgresStatus, RequestId, Tim
 use crate::network::Micros;
 use crate::sync::Commits;
 
-/// A data directory: which timelines its WAL went through, and where it ends.
+/// A data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Data {
-    /// Each timeline with the position where it began; the last one is the newest.
+    /// The timeline history: each timeline with its start LSN, oldest first.
     pub line: Vec<(TimelineId, Lsn)>,
     /// End of the WAL on disk.
     pub end: Lsn,
-    /// Where a start begins to replay.
+    /// The LSN at which recovery starts.
     pub redo: Lsn,
     pub has_signal: bool,
     pub ended_clean: bool,
     pub was_in_recovery: bool,
     pub system_identifier: u64,
-    /// Its configuration has lower values than WAL has recorded.
+    /// A parameter is configured lower than the value recorded in WAL.
     pub waits_to_lower: bool,
-    /// Where the newest run began and ended that recorded lower values.
+    /// The start and end LSN of the latest run that recorded lower parameter values.
     pub recorded: Option<(Lsn, Lsn)>,
     /// A page is damaged. Streaming does not spread that; a clone does.
     pub is_damaged: bool,
@@ -41,7 +40,7 @@ impl Data {
             .map_or(TimelineId::FIRST, |(timeline, _)| *timeline)
     }
 
-    /// Whether this WAL is a beginning of `other`'s: what PostgreSQL needs to stream.
+    /// Whether this WAL is a prefix of `other`'s, which PostgreSQL requires for streaming.
     pub fn is_prefix_of(&self, other: &Data) -> bool {
         let count = self.line.len();
         if count > other.line.len() || self.line[..] != other.line[..count] {
@@ -52,7 +51,7 @@ impl Data {
     }
 }
 
-/// A data directory right after initdb.
+/// Returns a data directory as created by initdb.
 pub fn first_data(system_identifier: u64) -> Data {
     Data {
         line: vec![(TimelineId::FIRST, Lsn::ZERO)],
@@ -68,7 +67,7 @@ pub fn first_data(system_identifier: u64) -> Data {
     }
 }
 
-/// Who a standby is told to follow, and what came of it.
+/// The upstream of a standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Upstream {
     pub member: usize,
@@ -79,13 +78,13 @@ pub struct Upstream {
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
     pub replayed: Lsn,
-    /// NULL until a receiver ran in this process.
+    /// `None` until a WAL receiver has run since the start.
     pub received: Option<Lsn>,
     pub follows: Option<Upstream>,
-    /// The process; it outlives `follows` for a moment.
+    /// The WAL receiver process, which briefly outlives `follows`.
     pub receiver: Option<Upstream>,
     pub is_streaming: bool,
-    /// A promotion under way: when it is done, and the timeline it opens.
+    /// The completion time and new timeline of a promotion in progress.
     pub promoting: Option<(Micros, TimelineId)>,
 }
 
@@ -96,7 +95,7 @@ pub struct Writable {
     pub is_open: bool,
 }
 
-/// The processes.
+/// The state of the server processes.
 #[derive(Clone, Debug)]
 pub enum Process {
     None,
@@ -105,34 +104,34 @@ pub enum Process {
     Writable(Writable),
 }
 
-/// PostgreSQL of one member.
+/// A member's PostgreSQL instance.
 #[derive(Clone, Debug)]
 pub struct Postgres {
     pub data: Option<Data>,
     pub process: Process,
-    /// Every process is gone then; until then it goes on working.
+    /// When the last process exits. The server keeps working until then.
     pub dies_at: Option<Micros>,
-    /// It is stopped for good manners (a clean stop) rather than killed.
+    /// The server is shutting down cleanly rather than being killed.
     pub stops_clean: bool,
-    /// It answers nothing since then.
+    /// When the server stopped responding.
     pub wedged_since: Option<Micros>,
-    /// initdb, pg_basebackup or pg_rewind runs.
+    /// initdb, pg_basebackup or pg_rewind is running.
     pub tool_runs: bool,
     /// The postmaster exits during startup.
     pub cannot_start: bool,
     /// Additional time until recovery is consistent.
     pub startup_takes: Micros,
-    /// How often it was started.
+    /// Number of starts.
     pub starts: u32,
-    /// Started by somebody else.
+    /// The server was not started by the daemon.
     pub is_foreign: bool,
-    /// Who confirms its commits, out of recovery and outside `async`.
+    /// The synchronous replication state. Present only out of recovery and outside `async` mode.
     pub commits: Option<Commits>,
-    /// The directory cannot be used; whether a clone would cure it.
+    /// Set if the data directory is unusable. The value is whether a clone would fix it.
     pub unusable: Option<bool>,
-    /// What was there before the cluster was restored, and whether it could be used.
+    /// The pre-restore data directory and its `unusable` value.
     pub aside: Option<(Data, Option<bool>)>,
-    /// A copy that was made for a restore.
+    /// The copy prepared for a restore.
     pub restored: Option<(RequestId, RestoredCopy, Data)>,
 }
 
@@ -167,12 +166,12 @@ impl Postgres {
         }
     }
 
-    /// The guard's words for `set_is_empty`.
+    /// Whether the guard would report an empty process set.
     pub fn set_is_empty(&self) -> bool {
         !self.runs() && !self.tool_runs
     }
 
-    /// Gone at once, as by SIGKILL.
+    /// Ends all processes immediately, as SIGKILL does.
     pub fn vanish(&mut self) {
         if let Some(data) = &mut self.data
             && !matches!(self.process, Process::None)
@@ -189,7 +188,7 @@ impl Postgres {
         self.is_foreign = false;
     }
 
-    /// Begins to kill or stop every process; it is over at `at`.
+    /// Begins to kill or stop all processes. They have exited at `at`.
     pub fn begin_to_die(&mut self, at: Micros, clean: bool) {
         if self.runs() {
             self.dies_at = Some(self.dies_at.map_or(at, |already| already.min(at)));
@@ -208,14 +207,13 @@ impl Postgres {
         self.stops_clean = false;
     }
 
-    /// Lets the processes do what they do by themselves until `now`. Returns the timeline that was
-    /// opened, if a promotion was finished.
+    /// Advances the processes to `now`. Returns the new timeline if a promotion completed.
     pub fn advance(&mut self, now: Micros, replay_step: u64) -> Option<TimelineId> {
         if self.dies_at.is_some_and(|at| at <= now) {
             self.vanish();
             return None;
         }
-        // Every process is killed at once: what is being killed promotes nothing more.
+        // All processes are killed together, so a promotion in progress does not complete.
         if self.wedged_since.is_some() || self.dies_at.is_some() {
             return None;
         }
@@ -255,13 +253,13 @@ impl Postgres {
         }
     }
 
-    /// What the daemon sees.
+    /// Returns the status that the daemon observes.
     pub fn status(&self, now: Micros, names: &[MemberName]) -> PostgresStatus {
         let Some(data) = &self.data else {
             return PostgresStatus::Empty;
         };
         if let (Some(clone_would_cure), false) = (self.unusable, self.runs()) {
-            let why = "it is of another major version".to_owned();
+            let why = "data directory has a different major version".to_owned();
             return PostgresStatus::Unusable {
                 why,
                 clone_would_cure,
@@ -302,7 +300,7 @@ impl Postgres {
 }
 
 fn stopped(data: &Data) -> Stopped {
-    // The control file moves with flushed pages: the last records may lie beyond it.
+    // The control file advances only with flushed pages, so the last records may lie beyond it.
     let flushed = Lsn(data.end.0 - data.end.0 % 64).max(data.redo);
     Stopped {
         clean: data.ended_clean,
@@ -351,9 +349,9 @@ fn standby(data: &Data, recovery: &Recovery, names: &[MemberName]) -> PostgresSt
     })
 }
 
-/// What really happened to each timeline, whatever anybody believes.
+/// The actual history of each timeline, independent of the cluster state.
 #[derive(Clone, Debug, Default)]
 pub struct Timelines {
-    /// Who opened it, and on what line.
+    /// The node that opened each timeline, and its timeline history.
     pub opened: BTreeMap<TimelineId, (usize, Vec<(TimelineId, Lsn)>)>,
 }

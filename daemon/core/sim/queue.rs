@@ -1,14 +1,14 @@
-//! What is due and when. The order of what is due at the same time is that in which it was put in.
+//! An event queue, ordered by time and then by insertion.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use crate::network::Micros;
 
-/// Things with their moments. Only small keys are moved about: this is asked after every event.
+/// A priority queue whose heap holds only small keys, because it is used for every event.
 #[derive(Debug)]
 pub struct Queue<T> {
-    /// The moment, the order, and the place in `waiting`.
+    /// Due time, insertion order and index into `waiting`.
     keys: BinaryHeap<Reverse<(Micros, u32, u32)>>,
     waiting: Vec<Option<T>>,
     free: Vec<u32>,
@@ -25,30 +25,30 @@ impl<T> Queue<T> {
         }
     }
 
-    pub fn push(&mut self, at: Micros, thing: T) {
+    pub fn push(&mut self, at: Micros, item: T) {
         self.order += 1;
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.waiting[place as usize] = Some(thing);
-                place
+        let index = match self.free.pop() {
+            Some(index) => {
+                self.waiting[index as usize] = Some(item);
+                index
             }
             None => {
-                self.waiting.push(Some(thing));
+                self.waiting.push(Some(item));
                 (self.waiting.len() - 1) as u32
             }
         };
-        self.keys.push(Reverse((at, self.order, place)));
+        self.keys.push(Reverse((at, self.order, index)));
     }
 
-    /// The next thing, if it is due by `end`.
+    /// Removes and returns the next item, if it is due by `end`.
     pub fn pop_until(&mut self, end: Micros) -> Option<(Micros, T)> {
-        let Reverse((at, _, place)) = *self.keys.peek()?;
+        let Reverse((at, _, index)) = *self.keys.peek()?;
         if at > end {
             return None;
         }
         self.keys.pop();
-        self.free.push(place);
-        let thing = self.waiting[place as usize].take()?;
-        Some((at, thing))
+        self.free.push(index);
+        let item = self.waiting[index as usize].take()?;
+        Some((at, item))
     }
 }

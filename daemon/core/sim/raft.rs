@@ -1,9 +1,9 @@
-//! An abstract Raft with openraft's habits: durable ballots (term, node), logs that a later leader
-//! overwrites, a leader that stays one for itself while isolated, and one that resumes its term
-//! after a restart.
+//! An abstract Raft with openraft's behavior: durable votes (term, node), logs that a later leader
+//! overwrites, a leader that does not step down while isolated, and one that resumes its term after
+//! a restart.
 //!
-//! Not message by message: an append to a follower is one step. The lease path, where order within
-//! a round matters, is messages in `world.rs`.
+//! An append to a follower is a single step. Only lease renewal, where the order within a round
+//! matters, is modelled as messages.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,21 +18,21 @@ use crate::mistakes::{Mutant, apply_as};
 use crate::network::Micros;
 use crate::world::World;
 
-/// One log entry, wherever it lies.
+/// A log entry. The logs of all nodes refer to entries in a shared arena.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub vote: LeaderVote,
     pub stamp: Rc<Stamp>,
 }
 
-/// One member's part in Raft.
+/// A member's Raft state.
 #[derive(Clone, Debug, Default)]
 pub struct RaftNode {
-    /// Durable: the highest vote granted or obeyed.
+    /// Durable: the highest vote granted or accepted.
     pub ballot: Option<LeaderVote>,
-    /// Durable: places in the arena.
+    /// Durable: indexes into the arena.
     pub log: Vec<u32>,
-    /// Wiped: belongs to nobody until it was added again.
+    /// The node is not part of the group until it is added again.
     pub is_wiped: bool,
     pub leading: Option<LeaderVote>,
     pub committed: usize,
@@ -40,30 +40,31 @@ pub struct RaftNode {
     pub leader: Option<usize>,
     pub last_heard: Micros,
     pub patience: Micros,
-    /// With openraft: when it last knew a leader.
+    /// With openraft: when the node last knew a leader.
     pub led_at: Micros,
-    /// With openraft: until when it rests, or does not, after long without a leader.
+    /// With openraft: the end of the current backoff period, and whether elections are suspended
+    /// during it.
     pub rest: (Micros, bool),
     pub quorum_at: Micros,
-    /// When a silent leader sends one heartbeat again.
+    /// When a leader without a quorum sends its next heartbeat.
     pub next_window: Micros,
     pub next_beat: Micros,
-    /// Place in the arena of the entry that makes this leader ready.
+    /// Arena index of the entry that makes this leader ready.
     pub noop: Option<u32>,
     pub highest_term: u64,
 }
 
-/// The log as it was committed, and the truth after every entry.
+/// The committed log, and the cluster state after each entry.
 #[derive(Debug, Default)]
 pub struct Truth {
     pub arena: Vec<Entry>,
     pub committed: Vec<u32>,
-    /// `states[n]` is the truth after `n` entries.
+    /// `states[n]` is the cluster state after `n` entries.
     pub states: Vec<Rc<ClusterState>>,
     pub outcomes: Vec<Result<Applied, Rejected>>,
-    /// A second copy, applied on its own: property S1.
+    /// An independently applied copy, to check that `apply` is deterministic (S1).
     pub shadow: ClusterState,
-    /// What was put aside of the truths' own history, oldest first.
+    /// History entries pruned from the states, oldest first.
     pub history: Vec<HistoryEntry>,
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
@@ -73,7 +74,7 @@ impl Truth {
     pub fn newest(&self) -> &Rc<ClusterState> {
         self.states
             .last()
-            .expect("the state before the first entry is always there")
+            .expect("the initial state always exists")
     }
 
     pub fn new_entry(&mut self, vote: LeaderVote, command: Command) -> u32 {
@@ -89,34 +90,34 @@ impl Truth {
         (self.arena.len() - 1) as u32
     }
 
-    /// Applies one more committed entry. Returns what is broken.
-    fn commit(&mut self, place: u32, mutant: Mutant) -> Vec<String> {
+    /// Applies the next committed entry and returns any violations.
+    fn commit(&mut self, entry_id: u32, mutant: Mutant) -> Vec<String> {
         let index = self.committed.len() as u64 + 1;
-        let stamp = Rc::clone(&self.arena[place as usize].stamp);
+        let stamp = Rc::clone(&self.arena[entry_id as usize].stamp);
         let mut next = ClusterState::clone(self.newest());
         let outcome = apply_as(mutant, &mut next, index, &stamp);
         let again = apply_as(mutant, &mut self.shadow, index, &stamp);
-        let mut broken: Vec<String> = invariants::check(&next)
+        let mut violations: Vec<String> = invariants::check(&next)
             .into_iter()
             .map(|text| format!("S2 S9: {text}"))
             .collect();
         if again != outcome || self.shadow != next {
-            broken.push(format!("S1: apply gave two answers at index {index}"));
+            violations.push(format!("S1: apply is not deterministic at index {index}"));
         }
         if outcome.is_err() && next != **self.newest() {
-            broken.push(format!(
-                "S1: a rejected command changed the truth at index {index}"
+            violations.push(format!(
+                "S1: a rejected command changed the cluster state at index {index}"
             ));
         }
         self.put_aside(&mut next);
-        self.committed.push(place);
+        self.committed.push(entry_id);
         self.states.push(Rc::new(next));
         self.outcomes.push(outcome);
-        broken
+        violations
     }
 
-    /// What no decision can ask for any more would be copied with every truth: the history from before the
-    /// oldest open request, requests that have ended, settings of before.
+    /// Prunes what no decision needs, to make states cheaper to copy: history before the oldest
+    /// open request, ended requests and old settings revisions.
     fn put_aside(&mut self, next: &mut ClusterState) {
         let open = next.requests.values().filter(|request| request.is_open());
         let oldest = open.map(|request| request.index).min();
@@ -124,8 +125,8 @@ impl Truth {
         let old = next.history.iter().take_while(is_old).count();
         next.history.drain(..old);
         self.history.extend(self.shadow.history.drain(..old));
-        // A roll looks at what it has asked for.
-        let is_roll = |it: &Request| it.is_open() && it.kind == RequestKind::RestartPending;
+        // A rolling restart reads the outcomes of its own requests.
+        let is_roll = |request: &Request| request.is_open() && request.kind == RequestKind::RestartPending;
         let is_rolling = next.requests.values().any(is_roll);
         for state in [next, &mut self.shadow] {
             state
@@ -142,7 +143,7 @@ impl World {
         self.truth.voters.contains(&self.nodes[node].id) && !self.nodes[node].raft.is_wiped
     }
 
-    /// Members, as bits, are a majority of the voters.
+    /// Whether the bit mask `members` is a majority of the voters.
     pub fn is_majority(&self, members: u32) -> bool {
         let all = 0..self.nodes.len();
         let votes = all.filter(|node| members & (1 << node) != 0 && self.is_voter(*node));
@@ -159,7 +160,7 @@ impl World {
         }
     }
 
-    /// A follower that has not heard a leader for long enough campaigns.
+    /// Starts an election on a follower whose election timeout has expired.
     pub fn mind_election(&mut self, node: usize) {
         let raft = &self.nodes[node].raft;
         if raft.leading.is_some() || !self.is_voter(node) {
@@ -172,8 +173,8 @@ impl World {
         }
     }
 
-    /// The times `node` goes by. Its Raft is a little slower than that of `lan`, as it was when the schedules under `cases`
-    /// were found: they go as they went.
+    /// Returns the node's timings. Raft is slightly slower than in preset `lan`, because the
+    /// transcripts in `cases` depend on these values.
     pub fn times_of(&self, node: usize) -> LeaseTimes {
         let times = self.state_of(node).settings.times();
         if times != Preset::Lan.times() {
@@ -190,18 +191,18 @@ impl World {
         if !self.is_voter(node) {
             return;
         }
-        if let Some(library) = &mut self.library {
-            library.elect(node);
+        if let Some(real_raft) = &mut self.library {
+            real_raft.elect(node);
             return;
         }
         let times = self.times_of(node);
-        let (least, most) = (
+        let (min, max) = (
             times.election_min.as_micros(),
             times.election_max.as_micros(),
         );
-        let patience = self.random.between(least as u64, most as u64);
+        let timeout = self.random.between(min as u64, max as u64);
         let raft = &mut self.nodes[node].raft;
-        raft.patience = patience;
+        raft.patience = timeout;
         raft.last_heard = self.now;
         raft.leading = None;
         raft.highest_term += 1;
@@ -229,7 +230,7 @@ impl World {
                     votes |= 1 << other;
                 }
             } else if is_better && self.nodes[other].raft.leading.is_some() && ballot < Some(vote) {
-                // A leader that meets a higher vote steps down, also when it does not vote for it.
+                // A leader steps down on seeing a higher vote, even if it rejects the candidate.
                 self.nodes[other].raft.leading = None;
                 self.nodes[other].lead.granter.follow();
             }
@@ -249,65 +250,66 @@ impl World {
         let log = &self.nodes[node].raft.log;
         (
             log.last()
-                .map(|place| self.truth.arena[*place as usize].vote),
+                .map(|entry_id| self.truth.arena[*entry_id as usize].vote),
             log.len(),
         )
     }
 
-    /// Leads under `vote` from now on, by election or by resuming after a restart.
+    /// Makes the node the leader under `vote`, after an election or a restart.
     pub fn become_leader(&mut self, node: usize, vote: LeaderVote) {
         let noop = Command::Noop {
             by: self.nodes[node].id,
             start: String::new(),
         };
-        let place = self.truth.new_entry(vote, noop);
+        let entry_id = self.truth.new_entry(vote, noop);
         let lease = self.state_of(node).longest_lease();
         let now = self.local(node);
         let raft = &mut self.nodes[node].raft;
         raft.leading = Some(vote);
         raft.leader = Some(node);
-        raft.noop = Some(place);
+        raft.noop = Some(entry_id);
         raft.quorum_at = self.now;
         raft.next_beat = self.now;
-        let lead = &mut self.nodes[node].lead;
-        lead.forget();
-        lead.granter.pass(now, crate::world::TICK);
+        let leader_state = &mut self.nodes[node].lead;
+        leader_state.forget();
+        leader_state.granter.pass(now, crate::world::TICK);
         if !self.mutant.new_leader_does_not_wait() {
-            lead.granter.lead(vote, lease);
+            leader_state.granter.lead(vote, lease);
         } else {
-            lead.granter.lead(vote, std::time::Duration::ZERO);
+            leader_state.granter.lead(vote, std::time::Duration::ZERO);
         }
-        let stamp = lead.granter.stamp();
-        lead.led_since = stamp;
-        self.enter(node, place);
+        let stamp = leader_state.granter.stamp();
+        leader_state.led_since = stamp;
+        self.enter(node, entry_id);
         self.coverage.count("world", "election won");
         self.say(node, || format!("leads term {}", vote.term));
     }
 
-    /// Appends at the leader; it commits when a quorum has it. Returns its place.
+    /// Appends a command to the leader's log and returns its arena index.
     pub fn propose(&mut self, node: usize, command: Command) -> Option<u32> {
         let vote = self.nodes[node].raft.leading?;
-        let place = self.truth.new_entry(vote, command);
-        self.enter(node, place);
+        let entry_id = self.truth.new_entry(vote, command);
+        self.enter(node, entry_id);
         self.nodes[node].raft.next_beat = self.now;
-        Some(place)
+        Some(entry_id)
     }
 
-    /// The leader's log has one entry more.
-    fn enter(&mut self, node: usize, place: u32) {
+    /// Appends an entry to the leader's log.
+    fn enter(&mut self, node: usize, entry_id: u32) {
         match &mut self.library {
-            Some(library) => library.write(node, place),
-            None => self.nodes[node].raft.log.push(place),
+            Some(real_raft) => real_raft.write(node, entry_id),
+            None => self.nodes[node].raft.log.push(entry_id),
         }
     }
 
-    /// It has not heard a quorum for long: nothing goes out but a heartbeat now and then.
+    /// Whether the leader has had no quorum contact for so long that it sends only occasional
+    /// heartbeats.
     pub fn is_silent(&self, node: usize) -> bool {
         let quiet = self.now.saturating_sub(self.nodes[node].raft.quorum_at);
         quiet > 2 * self.times_of(node).election_max.as_micros() as u64
     }
 
-    /// That heartbeat is due: it finds out whether the quorum is back.
+    /// Whether a silent leader's next heartbeat, which probes for the quorum, is due.
     pub fn opens_window(&mut self, node: usize, every: Micros) -> bool {
         let raft = &mut self.nodes[node].raft;
         let has_just_begun = raft.next_window <= raft.quorum_at;
@@ -318,7 +320,7 @@ impl World {
         is_due
     }
 
-    /// One heartbeat: append to everybody reachable, commit what a quorum has.
+    /// Sends a heartbeat: appends to all reachable nodes and commits what a quorum has.
     pub fn beat(&mut self, node: usize) {
         let Some(vote) = self.nodes[node].raft.leading else {
             return;
@@ -365,7 +367,7 @@ impl World {
         }
     }
 
-    /// A wiped store has no id; only the one it gets anew lets it in.
+    /// A wiped node can rejoin only as a learner under its new ID.
     fn is_known_learner(&self, node: usize) -> bool {
         self.truth.learners.contains(&self.nodes[node].id)
     }
@@ -374,7 +376,7 @@ impl World {
         self.obey(other, vote);
         let committed = self.nodes[leader].raft.committed;
         let (from, to) = pair(&mut self.nodes, leader, other);
-        // Mostly nothing is new. A place is given once: with the same last one the logs are the same.
+        // Fast path: arena indexes are unique, so logs with the same last entry are equal.
         let ends = |raft: &RaftNode| (raft.log.len(), raft.log.last().copied());
         if ends(&to.raft) != ends(&from.raft) {
             let both = from.raft.log.iter().zip(&to.raft.log);
@@ -399,22 +401,22 @@ impl World {
             return;
         }
         let new = log[self.truth.committed.len()..].to_vec();
-        for place in new {
-            self.commit(place);
+        for entry_id in new {
+            self.commit(entry_id);
         }
         self.nodes[node].raft.committed = all;
     }
 
-    /// An entry is committed for the first time.
-    pub fn commit(&mut self, place: u32) {
-        for broken in self.truth.commit(place, self.mutant) {
-            self.violated(&broken);
+    /// Commits an entry for the first time.
+    pub fn commit(&mut self, entry_id: u32) {
+        for violations in self.truth.commit(entry_id, self.mutant) {
+            self.violated(&violations);
         }
-        self.committed_one(place);
+        self.committed_one(entry_id);
     }
 }
 
-/// Two different items, both to be changed.
+/// Returns mutable references to two different items.
 pub fn pair<T>(items: &mut [T], left: usize, right: usize) -> (&mut T, &mut T) {
     if left < right {
         let (head, tail) = items.split_at_mut(right);

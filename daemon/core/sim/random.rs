@@ -1,6 +1,7 @@
-//! A tiny generator of its own (splitmix64), so that a seed means the same schedule for ever.
+//! A small random number generator (splitmix64), kept here so that a seed always yields the same
+//! schedule.
 
-/// Same seed, same numbers.
+/// A seeded generator.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
@@ -19,22 +20,22 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number in `0..bound`; 0 when `bound` is 0.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next() % bound }
     }
 
-    /// A number in `least..=most`.
-    pub fn between(&mut self, least: u64, most: u64) -> u64 {
-        least + self.below(most.saturating_sub(least) + 1)
+    /// Returns a number in `min..=max`.
+    pub fn between(&mut self, min: u64, max: u64) -> u64 {
+        min + self.below(max.saturating_sub(min) + 1)
     }
 
-    /// True in `per_mille` of 1000 cases.
+    /// Returns true with a probability of `per_mille` in 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// An index below `count`, which is not 0.
+    /// Returns an index below `count`, which must not be 0.
     pub fn index(&mut self, count: usize) -> usize {
         self.below(count as u64) as usize
     }

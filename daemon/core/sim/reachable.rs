@@ -1,25 +1,26 @@
-//! Everything there is to visit, and what no schedule can, with the reason: a table that is wrong fails.
+//! The coverage targets, and those that no schedule can reach. A campaign fails if these tables are
+//! wrong.
 
 use cluster_core::decide::{RULES, reason};
 
 use crate::actions::NAMES;
 use crate::names::COMMANDS;
 
-/// Its kind, its name, and for a transition where it leads.
+/// Kind, name and, for a transition, the target state.
 type Key = (&'static str, &'static str, &'static str);
 
-/// Things of one kind.
+/// The coverage targets of one kind.
 pub struct Group {
     pub title: &'static str,
     pub kind: &'static str,
-    /// So much of what can be reached a run of CI's size visits at least. Unit: percent.
+    /// Minimum coverage of the reachable targets in a CI-sized campaign, in percent.
     pub least: u64,
-    /// There is nothing but these.
+    /// The list is exhaustive: any other key of this kind is an error.
     pub is_closed: bool,
     pub all: fn() -> Vec<Key>,
 }
 
-/// In the order they are told in.
+/// All groups, in report order.
 pub const GROUPS: &[Group] = &[
     Group {
         title: "rules of the leader",
@@ -65,7 +66,7 @@ pub const GROUPS: &[Group] = &[
     Group {
         title: "commands rejected",
         kind: "rejected",
-        // The leader decides by the truth: what is refused is a race.
+        // The leader decides on the committed state, so only races cause rejections.
         least: 0,
         is_closed: true,
         all: || {
@@ -76,7 +77,7 @@ pub const GROUPS: &[Group] = &[
         },
     },
     Group {
-        title: "stages of a reign",
+        title: "stages of an epoch",
         kind: "reign",
         least: 95,
         is_closed: true,
@@ -90,7 +91,7 @@ pub const GROUPS: &[Group] = &[
         all: || pairs("request", REQUEST),
     },
     Group {
-        title: "PostgreSQL's states",
+        title: "PostgreSQL states",
         kind: "postgres",
         least: 95,
         is_closed: false,
@@ -110,16 +111,16 @@ pub const GROUPS: &[Group] = &[
     },
 ];
 
-/// From each to each of the others that can follow it.
+/// Each state with its possible successors.
 type Following = &'static [(&'static str, &'static [&'static str])];
 
-fn pairs(kind: &'static str, following: Following) -> Vec<Key> {
-    let each = following.iter();
+fn pairs(kind: &'static str, transitions: Following) -> Vec<Key> {
+    let each = transitions.iter();
     each.flat_map(|(from, all)| all.iter().map(move |to| (kind, *from, *to)))
         .collect()
 }
 
-/// Of the newest reign, from one entry of the log to the next.
+/// Transitions of the newest epoch between two log entries.
 const REIGN: Following = &[
     ("none", &["granted"]),
     ("granted", &["promoted", "revoked", "released"]),
@@ -129,7 +130,7 @@ const REIGN: Following = &[
     ("released", &["granted"]),
 ];
 
-/// From one entry of the log to the next.
+/// Transitions of a request between two log entries.
 const REQUEST: Following = &[
     ("none", &["accepted"]),
     ("accepted", &["drain", "moving", "rolling", "ended"]),
@@ -138,7 +139,7 @@ const REQUEST: Following = &[
     ("rolling", &["ended"]),
 ];
 
-/// As a member's daemon sees its own server, from one decision to the next.
+/// Transitions of a server's status between two decisions of its daemon.
 const POSTGRES: Following = &[
     ("empty", &["stopped", "unusable"]),
     ("unusable", &["empty", "stopped", "starting"]),
@@ -162,28 +163,28 @@ const POSTGRES: Following = &[
     ("stopping", &["stopped", "unusable"]),
 ];
 
-/// Hazards that this world can express, by the codes that comments and tests use, each with what shows that it
+/// The hazards that the simulation can express: each code with the counter that shows that it
 /// occurred.
 pub const HAZARDS: &[(&str, Key)] = &[
     (
         "A1",
-        ("world", "an asynchronous primary took WAL with it", ""),
+        ("world", "asynchronous failover lost WAL", ""),
     ),
     ("A2", ("reason", "missing-members", "")),
-    ("A3", ("world", "granted while a rule was proposed", "")),
+    ("A3", ("world", "granted during a sync quorum change", "")),
     ("A6", ("fault", "wait cancelled", "")),
     ("A14", ("world", "cloned", "")),
-    ("A16", ("world", "rule set in an epoch that is over", "")),
+    ("A16", ("world", "sync quorum set in an ended epoch", "")),
     ("A22", ("change", "zones", "")),
-    ("A23", ("world", "acknowledged by a mixture of rules", "")),
-    ("B1", ("world", "received after the order to stop", "")),
+    ("A23", ("world", "acknowledged under mixed sync quorums", "")),
+    ("B1", ("world", "received WAL while detaching", "")),
     ("B5", ("reason", "reading-wal", "")),
-    ("B6", ("world", "a dead branch was the longer one", "")),
+    ("B6", ("world", "an abandoned timeline had more WAL", "")),
     ("B7", ("reason", "drain", "")),
     ("B10", ("reason", "fast-forward", "")),
     (
         "B13",
-        ("world", "another leader went on with a failover", ""),
+        ("world", "leader changed during a failover", ""),
     ),
     ("B14", ("reign", "promoted", "revoked")),
     ("B17", ("reason", "restart-in-place", "")),
@@ -219,9 +220,9 @@ pub const HAZARDS: &[(&str, Key)] = &[
     ("L2", ("reason", "parameters-taken-back", "")),
 ];
 
-/// What no schedule can reach, and why.
+/// The targets that no schedule can reach, with the reason.
 pub const ELSEWHERE: &[(Key, &str)] = &[
-    (("reason", "waiting-for-member", ""), "no rule gives it yet"),
+    (("reason", "waiting-for-member", ""), "no rule returns it"),
     (("reason", "rule-withdrawn", ""), NEVER_WITHDRAWN),
     (("accepted", "Withdraw", ""), NEVER_WITHDRAWN),
     (("rule", "corruption", ""), NEVER_CORRUPT),
@@ -240,23 +241,23 @@ pub const ELSEWHERE: &[(Key, &str)] = &[
     (("reason", "no-room", ""), NEVER_FULL),
     (
         ("reason", "too-little", ""),
-        "no simulated standby pauses for a parameter; the rules' tests and a scenario have it",
+        "no simulated standby pauses for a parameter; covered by rule tests and a scenario",
     ),
     (
         ("reason", "rolled-back", ""),
-        "no random schedule rolls a disk back; `deadlines.rs` and scenarios do",
+        "no random schedule rolls back a disk; covered by `deadlines.rs` and scenarios",
     ),
     (
         ("reason", "rewind-needs-consent", ""),
-        "needs an undetected rollback, which loses commits; a scenario has it",
+        "needs an undetected rollback, which loses commits; covered by a scenario",
     ),
     (
         ("reason", "degraded", ""),
-        "only reported, never decided on; the rule tests have it",
+        "only reported, never decided on; covered by rule tests",
     ),
     (
         ("accepted", "SetDurability", ""),
-        "only an earlier version writes it; the stored formats have it",
+        "only an earlier version writes it; covered by the stored format tests",
     ),
     (("rule", "standby-cluster", ""), NO_OTHER_CLUSTER),
     (("reason", "standby-leader", ""), NO_OTHER_CLUSTER),
@@ -266,16 +267,16 @@ pub const ELSEWHERE: &[(Key, &str)] = &[
     (("accepted", "BeginOn", ""), NO_OTHER_CLUSTER),
     (
         ("accepted", "Restored", ""),
-        "no simulated cluster comes from a snapshot; the rules' tests have it",
+        "no simulated cluster is restored from a snapshot; covered by rule tests",
     ),
 ];
 
 const NO_OTHER_CLUSTER: &str =
-    "no simulated cluster follows another one; the rules' tests and a scenario have it";
+    "no simulated cluster is a standby cluster; covered by rule tests and a scenario";
 const NEVER_WITHDRAWN: &str =
-    "no simulated primary gives a proposal up; the search of the durability protocol does";
-const BY_HAND: &str = "only a promotion by hand leads to it: a case, not a schedule";
+    "no simulated primary withdraws a proposal; covered by the durability search";
+const BY_HAND: &str = "needs a manual promotion; covered by a recorded case";
 const NEVER_HELD: &str =
-    "no simulated standby is paused or delayed; rules and scenarios of real ones are";
+    "no simulated standby is paused or delayed; covered by rule tests and scenarios";
 const NEVER_CORRUPT: &str = "pages are damaged only in the schedules of `corruption.rs`";
-const NEVER_FULL: &str = "no simulated disk is full; the rules' tests have it";
+const NEVER_FULL: &str = "no simulated disk is full; covered by rule tests";

@@ -1,4 +1,4 @@
-//! Operators who put the whole cluster back to an earlier moment while everything breaks, and take that back again.
+//! In-place restores during faults, and their confirmation or undo.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,26 +16,26 @@ use crate::postgres::Data;
 use crate::world::World;
 
 impl World {
-    /// To some moment; the copy is made by this member.
+    /// Requests a restore, with the copy prepared by this member.
     pub fn ask_restore(&mut self, node: usize) -> bool {
         if self.nodes[node].kind == MemberKind::Witness {
             return false;
         }
         self.coverage.count("fault", "restore");
         let id = self.new_request();
-        let wish = RestoreWish {
+        let spec = RestoreWish {
             target: RestoreTarget::Latest,
             backup: None,
             member: self.names[node].clone(),
             by: "operator".to_owned(),
         };
-        let wish = Box::new(wish);
-        self.operator(Command::BeginRestore { id, wish })
+        let spec = Box::new(spec);
+        self.operator(Command::BeginRestore { id, wish: spec })
     }
 
     pub fn open_restore(&self) -> Option<RequestId> {
         let restore = self.truth.newest().restore.as_ref();
-        restore.filter(|it| it.is_open()).map(|it| it.id.clone())
+        restore.filter(|restore| restore.is_open()).map(|restore| restore.id.clone())
     }
 
     pub fn undo_restore(&mut self) -> bool {
@@ -50,15 +50,15 @@ impl World {
         self.operator(Command::UndoRestore { id, by })
     }
 
-    /// Whoever is asked looks at what the leader has told; without one nothing is taken anyway.
+    /// Checks the leader's reports, as the API does. Without a leader, the command fails anyway.
     fn refuses_undo(&self) -> bool {
         let Some(leader) = self.ready_leader() else {
             return false;
         };
         let state = self.state_of(leader);
         let reports = &self.nodes[leader].lead.reports;
-        let nothing = BTreeMap::new();
-        let view = ClusterView::settled(self.nodes[leader].id, state, reports, &[], &nothing);
+        let no_requests = BTreeMap::new();
+        let view = ClusterView::settled(self.nodes[leader].id, state, reports, &[], &no_requests);
         cannot_undo(&view).is_some()
     }
 
@@ -70,24 +70,25 @@ impl World {
         self.operator(Command::ConfirmRestore { id, by })
     }
 
-    /// After the faults: half of them stay, the others are taken back, and so is one whose only copy is lost.
+    /// Ends the open restore after the faults. Half are confirmed. The rest are undone, as is one
+    /// whose only copy is lost.
     pub fn end_restore(&mut self) {
-        let truth = Rc::clone(self.truth.newest());
-        let Some(restore) = truth.restore.as_ref().filter(|it| it.is_open()) else {
+        let state = Rc::clone(self.truth.newest());
+        let Some(restore) = state.restore.as_ref().filter(|restore| restore.is_open()) else {
             return;
         };
         let is_turned = matches!(restore.stage, RestoreStage::Turned { .. });
         let leader = self.ready_leader();
-        let is_lost = leader.is_some_and(|it| self.nodes[it].lead.last_verdict == "no-candidate");
+        let is_lost = leader.is_some_and(|node| self.nodes[node].lead.last_verdict == "no-candidate");
         let stays = restore.index.is_multiple_of(2) && !is_lost;
-        match is_turned && stays && truth.awaited_copy().is_none() {
+        match is_turned && stays && state.awaited_copy().is_none() {
             true => self.confirm_restore(),
-            // One that cannot be taken back is kept.
+            // Confirm a restore that cannot be undone.
             false => self.undo_restore() || self.confirm_restore(),
         };
     }
 
-    /// What the member does that is to make the copy.
+    /// Advances the copy on the member that prepares it.
     pub fn of_restores(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
         let restore = state.restore.as_ref()?;
         let is_mine = restore.wish.member == self.names[node];
@@ -102,7 +103,7 @@ impl World {
         }
         match self.random.below(10) {
             0 => {
-                let why = "no room".to_owned();
+                let why = "no disk space".to_owned();
                 Some(Command::FailRestore { id, why })
             }
             1..5 => {
@@ -122,12 +123,12 @@ impl World {
         }
     }
 
-    /// A beginning of what the primary has.
+    /// Returns a random prefix of the primary's data.
     fn archived(&mut self) -> Option<Data> {
         let primary = self.open_primary()?;
         let mut data = self.nodes[primary].postgres.data.clone()?;
-        let least = 1000.min(data.end.0);
-        data.end = Lsn(self.random.between(least, data.end.0 + 1));
+        let min_end = 1000.min(data.end.0);
+        data.end = Lsn(self.random.between(min_end, data.end.0 + 1));
         let end = data.end;
         data.line.retain(|(_, begin)| *begin < end);
         data.redo = Lsn(end.0.saturating_sub(100));
@@ -138,13 +139,13 @@ impl World {
         Some(data)
     }
 
-    /// Stops PostgreSQL; none once nothing of it is left.
+    /// Stops PostgreSQL in step 0 and returns the delay. Returns `None` in later steps.
     fn stop_for_swap(&mut self, node: usize, step: u8) -> Option<Micros> {
         if step == 0 {
             let at = self.now + self.random.between(10 * MS, 200 * MS);
             let postgres = &mut self.nodes[node].postgres;
             postgres.begin_to_die(at, true);
-            // What a killed daemon had begun to copy is ended with it.
+            // This also ends a copy left running by a killed daemon.
             postgres.tool_runs = false;
             return Some(220 * MS);
         }
@@ -174,18 +175,18 @@ impl World {
         None
     }
 
-    pub fn take_restored(&mut self, node: usize, life: Incarnation, step: u8) -> Option<Micros> {
+    pub fn take_restored(&mut self, node: usize, incarnation: Incarnation, step: u8) -> Option<Micros> {
         if step == 0 {
             return Some(self.random.between(MS, 20 * MS));
         }
         let after = self.state_of(node).trunk.as_ref().map(|trunk| trunk.after);
         let host = &mut self.nodes[node];
-        let is_it = |(_, copy, _): &(RequestId, RestoredCopy, Data)| copy.incarnation == life;
-        if !host.postgres.set_is_empty() || !host.postgres.restored.as_ref().is_some_and(is_it) {
+        let is_expected = |(_, copy, _): &(RequestId, RestoredCopy, Data)| copy.incarnation == incarnation;
+        if !host.postgres.set_is_empty() || !host.postgres.restored.as_ref().is_some_and(is_expected) {
             return None;
         }
         host.postgres.data = host.postgres.restored.take().map(|(_, _, data)| data);
-        host.durable.incarnation = Some(life);
+        host.durable.incarnation = Some(incarnation);
         host.durable.line = host.durable.line.max(after);
         self.has_new_data(node);
         self.coverage.count("world", "restored");
@@ -211,13 +212,13 @@ impl World {
         None
     }
 
-    /// What was known of the old directory is nothing to the new one.
+    /// Resets the daemon's knowledge of the previous data directory.
     fn has_new_data(&mut self, node: usize) {
-        let mind = &mut self.nodes[node].mind;
-        mind.seal = None;
-        mind.needs_rewind = false;
-        mind.rewind_impossible = false;
-        mind.is_prepared = false;
-        mind.is_dirty = true;
+        let daemon = &mut self.nodes[node].mind;
+        daemon.seal = None;
+        daemon.needs_rewind = false;
+        daemon.rewind_impossible = false;
+        daemon.is_prepared = false;
+        daemon.is_dirty = true;
     }
 }

@@ -1,5 +1,5 @@
-//! One schedule: a cluster, faults, the cure, and what must be true of all of it together. By chance
-//! ([`run`]), or as it was written down ([`Script::play`]).
+//! Runs one schedule: set up a cluster, inject faults, repair them and check recovery. A schedule
+//! is either random ([`run`]) or recorded ([`Script::play`]).
 
 use cluster_core::model::settings::Mode;
 
@@ -14,16 +14,16 @@ use crate::random::Random;
 use crate::words::{Beginning, fault_text, plan_text, seconds};
 use crate::world::World;
 
-/// Least simulated time of one schedule.
+/// Minimum simulated duration of a schedule.
 pub const LENGTH: Micros = 60 * SECOND;
 
-/// The seed of a case that names none.
+/// The default seed of a recorded case.
 const SEED: u64 = 20;
 
-/// How long faults happen.
+/// Duration of the fault phase.
 const FAULTY: Micros = 46 * SECOND;
 
-/// What one schedule gave.
+/// The result of a schedule.
 pub struct Outcome {
     pub violations: Vec<String>,
     pub coverage: Coverage,
@@ -34,25 +34,26 @@ pub struct Outcome {
     pub acknowledgements: u64,
     pub simulated: Micros,
     pub events: u64,
-    /// When the first property was broken, counted from when the faults began; none when that was later
-    /// than them, or never.
+    /// Time from the start of the fault phase to the first violation. `None` if that phase had
+    /// none.
     pub broken_after: Option<Micros>,
-    /// Of everything that happened: the same schedule gives the same number on every machine.
+    /// A digest of the run. A schedule has the same digest on every machine.
     pub digest: u64,
-    /// The same schedule, written down.
+    /// The schedule as a replayable script.
     pub script: Script,
 }
 
-/// A schedule without any chance but the world's own.
+/// A schedule with fixed faults. Only the world's own randomness remains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
     pub beginning: Beginning,
-    /// The faults begin with a healthy cluster.
+    /// The faults start only once the cluster is healthy.
     pub begins_well: bool,
     pub plan: Plan,
-    /// Each with its moment, counted from when they begin.
+    /// The faults, each with its offset from the start of the fault phase.
     pub faults: Vec<(Micros, Fault)>,
-    /// When it ends, counted in the same way; none: everything is mended, and must heal.
+    /// The offset at which the run ends. If `None`, all faults are repaired and the cluster must
+    /// recover.
     pub ends: Option<Micros>,
 }
 
@@ -67,7 +68,7 @@ pub fn run(kind: Kind, seed: u64, mutant: Mutant, is_verbose: bool) -> Outcome {
             seed: Some(seed),
             mutant,
         },
-        // Most schedules do.
+        // Most schedules start with a healthy cluster.
         begins_well: random.chance(850),
         plan: CALM,
         faults: Vec::new(),
@@ -75,15 +76,15 @@ pub fn run(kind: Kind, seed: u64, mutant: Mutant, is_verbose: bool) -> Outcome {
     };
     let mut world = script.begin(is_verbose);
     let began = world.now;
-    let mut chance = Chance::new(seed, &script.beginning.setup, began, FAULTY);
-    script.plan = chance.plan();
+    let mut generator = Chance::new(seed, &script.beginning.setup, began, FAULTY);
+    script.plan = generator.plan();
     world.plan = script.plan.clone();
-    while let Some(at) = chance.next_at() {
+    while let Some(at) = generator.next_at() {
         world.run_until(at);
         if !world.violations.is_empty() {
             break;
         }
-        for fault in chance.strike(&mut world) {
+        for fault in generator.strike(&mut world) {
             script.faults.push((at - began, fault));
         }
     }
@@ -98,7 +99,7 @@ fn broken_after(world: &World, began: Micros) -> Option<Micros> {
 }
 
 impl Script {
-    /// The world, and its first moments.
+    /// Creates the world and runs it up to the fault phase.
     fn begin(&self, is_verbose: bool) -> World {
         let mut world = self.beginning.world(is_verbose);
         if self.begins_well {
@@ -107,7 +108,7 @@ impl Script {
         world
     }
 
-    /// Lets it happen (again).
+    /// Plays the script.
     pub fn play(&self, is_verbose: bool) -> Outcome {
         let mut world = self.begin(is_verbose);
         let began = world.now;
@@ -126,7 +127,7 @@ impl Script {
         outcome(world, self.clone(), broken_after)
     }
 
-    /// The commands of a transcript that does the same.
+    /// Returns the script as transcript commands.
     pub fn text(&self) -> String {
         let names = World::new(0, &self.beginning.setup, Mutant::None).names;
         let mut lines = vec![format!("cluster {}", self.beginning.text())];
@@ -154,7 +155,7 @@ impl Script {
 }
 
 impl Beginning {
-    /// The world as the line says.
+    /// Creates the world that this header describes.
     pub fn world(&self, is_verbose: bool) -> World {
         let mut world = World::new(self.seed.unwrap_or(SEED), &self.setup, self.mutant);
         if is_verbose {
@@ -168,7 +169,7 @@ impl Beginning {
             };
         }
         if self.setup.brings > 1 {
-            // Which of them is the cluster's an operator has to say.
+            // An operator must choose between the existing data directories.
             world.run_until(world.now + 2 * SECOND);
             world.nodes[1].postgres.data = None;
         }
@@ -176,7 +177,7 @@ impl Beginning {
     }
 }
 
-/// Everything is mended: the cluster must heal, and stay well.
+/// Repairs all faults and checks that the cluster recovers and stays healthy.
 pub fn heal(world: &mut World) {
     if !world.violations.is_empty() {
         return;
@@ -185,9 +186,9 @@ pub fn heal(world: &mut World) {
     world.must_heal();
     let rest = (LENGTH + SECOND).saturating_sub(world.now);
     world.run_until(world.now + rest);
-    let is_told = world.kind.mode == Mode::Async || !world.watch.told.is_empty();
-    if world.violations.is_empty() && !is_told {
-        world.violated("nobody was ever told anything");
+    let has_commits = world.kind.mode == Mode::Async || !world.watch.told.is_empty();
+    if world.violations.is_empty() && !has_commits {
+        world.violated("no commit was ever acknowledged");
     }
 }
 
@@ -214,7 +215,8 @@ fn outcome(world: World, script: Script, broken_after: Option<Micros>) -> Outcom
     }
 }
 
-/// Every chance there was is in the generator, every decision in the log, every event in the counts.
+/// Combines the generator state, the log and the counters, which reflect every random draw,
+/// decision and event.
 fn digest(world: &World) -> u64 {
     let mut random = world.random.clone();
     let mut mix = |number: u64| {

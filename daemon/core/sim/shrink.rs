@@ -1,8 +1,8 @@
-//! A schedule that broke a property, made as small as it gets while it still breaks the same one, and written
-//! down as a transcript.
+//! Minimizes a failing schedule while it still violates the same property, and writes it as a
+//! transcript.
 //!
-//! Whatever is left out changes what happens afterwards, so that every attempt is made with a few seeds of the
-//! world: the faults are what matters, not the delays of single messages.
+//! Removing a fault changes all later random draws, so each candidate is tried with several seeds.
+//! The faults matter, not the delays of individual messages.
 
 use std::path::{Path, PathBuf};
 
@@ -13,28 +13,27 @@ use crate::network::{MS, Micros, SECOND};
 use crate::schedules::{Script, run};
 use crate::transcripts::replay;
 
-/// Each attempt is made with so many seeds of the world.
+/// Number of seeds per candidate.
 const SEEDS: u64 = 6;
 
-/// So many schedules are played at most: some seconds.
+/// Maximum number of runs, which takes a few seconds.
 const MOST_PLAYED: u32 = 3000;
 
-/// The property a violation is of: `at 12.3 s: S5: …`.
+/// Extracts the property code from a violation such as `at 12.3 s: S5: …`.
 pub fn property(violation: &str) -> &str {
-    let text = violation.split_once(" s: ").map_or(violation, |it| it.1);
-    text.split_once(':').map_or(text, |it| it.0)
+    let text = violation.split_once(" s: ").map_or(violation, |parts| parts.1);
+    text.split_once(':').map_or(text, |parts| parts.0)
 }
 
-/// What is being shrunk.
 struct Shrinker {
-    /// The smallest one so far.
+    /// The smallest failing script so far.
     best: Script,
     property: String,
     played: u32,
 }
 
 impl Shrinker {
-    /// Whether the property is broken by this one too; then it is the best one.
+    /// Keeps `smaller` as the best script if it violates the same property.
     fn takes(&mut self, smaller: Script) -> bool {
         if smaller == self.best {
             return false;
@@ -56,14 +55,14 @@ impl Shrinker {
         false
     }
 
-    /// Plays it, and cuts off what comes after the violation.
+    /// Plays the script and truncates it after the violation.
     fn is_broken_by(&self, script: &mut Script) -> bool {
         let outcome = script.play(false);
         let first = outcome.violations.first();
         if first.is_none_or(|first| property(first) != self.property) {
             return false;
         }
-        // While it was to heal there is no earlier end.
+        // A violation during recovery needs the whole script.
         if let Some(ended) = outcome.broken_after {
             script.faults.retain(|(at, _)| *at <= ended);
             script.ends = Some(ended);
@@ -71,7 +70,7 @@ impl Shrinker {
         true
     }
 
-    /// Leaves out halves, then quarters, then single faults.
+    /// Removes halves, then quarters, then single faults.
     fn fewer_faults(&mut self) {
         let mut size = self.best.faults.len().div_ceil(2);
         while size > 0 {
@@ -88,15 +87,15 @@ impl Shrinker {
         }
     }
 
-    /// Less time between the faults, then rounder ones.
+    /// Shortens the intervals between faults, then rounds them.
     fn shorter(&mut self) {
-        for place in 0..self.best.faults.len() {
+        for index in 0..self.best.faults.len() {
             for divisor in [8, 2] {
-                let before = place.checked_sub(1).map_or(0, |it| self.best.faults[it].0);
-                let Some(gap) = self.best.faults.get(place).map(|(at, _)| at - before) else {
+                let before = index.checked_sub(1).map_or(0, |previous| self.best.faults[previous].0);
+                let Some(gap) = self.best.faults.get(index).map(|(at, _)| at - before) else {
                     break;
                 };
-                self.moves(place, gap - gap / divisor);
+                self.moves(index, gap - gap / divisor);
             }
         }
         let mut round = self.best.clone();
@@ -109,27 +108,27 @@ impl Shrinker {
         self.takes(round);
     }
 
-    /// Everything from this fault on comes so much earlier.
-    fn moves(&mut self, place: usize, by: Micros) {
+    /// Moves this fault and all later ones earlier.
+    fn moves(&mut self, index: usize, by: Micros) {
         let mut smaller = self.best.clone();
-        for (at, _) in &mut smaller.faults[place..] {
+        for (at, _) in &mut smaller.faults[index..] {
             *at -= by;
         }
         self.takes(smaller);
     }
 
-    /// Nothing going on besides the faults, and a plainer cluster.
+    /// Removes background conditions and simplifies the cluster.
     fn plainer(&mut self) {
         let changes: [fn(&mut Script); 8] = [
-            |it| it.plan = CALM,
-            |it| it.plan.apply_lag = 0,
-            |it| it.plan.damage = 0,
-            |it| it.beginning.setup.brings = 0,
-            |it| it.beginning.setup.zones.clear(),
-            |it| it.beginning.setup.tags.clear(),
-            |it| it.begins_well = true,
-            |it| {
-                it.faults
+            |script| script.plan = CALM,
+            |script| script.plan.apply_lag = 0,
+            |script| script.plan.damage = 0,
+            |script| script.beginning.setup.brings = 0,
+            |script| script.beginning.setup.zones.clear(),
+            |script| script.beginning.setup.tags.clear(),
+            |script| script.begins_well = true,
+            |script| {
+                script.faults
                     .iter_mut()
                     .for_each(|(_, fault)| fault.lasts = None)
             },
@@ -142,7 +141,7 @@ impl Shrinker {
     }
 }
 
-/// The smallest schedule found that breaks the same property as `script` does.
+/// Returns the smallest script found that violates the same property as `script`.
 pub fn shrink(script: &Script, violation: &str) -> Script {
     let mut shrinker = Shrinker {
         best: script.clone(),
@@ -164,56 +163,56 @@ pub fn shrink(script: &Script, violation: &str) -> Script {
     }
 }
 
-/// A transcript of it, with what happens.
+/// Returns the script as a transcript, with its output.
 pub fn transcript(script: &Script) -> String {
     let violations = script.play(false).violations;
-    let why = violations
+    let violation = violations
         .first()
-        .map_or("nothing is violated", String::as_str);
-    replay(&format!("# {why}\n{}\n----\n", script.text())).0
+        .map_or("no violation", String::as_str);
+    replay(&format!("# {violation}\n{}\n----\n", script.text())).0
 }
 
-/// Shrinks a schedule and writes it where nobody keeps it; where that is.
+/// Minimizes a schedule, writes it to a temporary directory and returns the path.
 pub fn write_down(script: &Script, violation: &str, name: &str) -> std::io::Result<PathBuf> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("schedules");
-    std::fs::create_dir_all(&folder)?;
-    let path = folder.join(format!("{name}.txt"));
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("schedules");
+    std::fs::create_dir_all(&directory)?;
+    let path = directory.join(format!("{name}.txt"));
     std::fs::write(&path, transcript(&shrink(script, violation)))?;
     Ok(path)
 }
 
-/// A schedule that fails becomes a few lines that fail in the same way, whoever plays them.
+/// A failing schedule shrinks to a few lines that fail in the same way on replay.
 #[test]
 fn a_failing_schedule_is_written_down_small_and_fails_again() {
     let mutant = Mutant::GuardNeverKills;
     let mut failing = (1..).map(|seed| run(Kind::ASYNC, seed, mutant, false));
     let failing = failing.find(|outcome| !outcome.violations.is_empty());
-    let failing = failing.expect("there is no end of seeds");
+    let failing = failing.expect("some seed fails");
     let small = shrink(&failing.script, &failing.violations[0]);
     let text = transcript(&small);
-    let (told, violations) = replay(&text);
+    let (output, violations) = replay(&text);
     println!(
-        "{} faults became {}\n{text}",
+        "{} faults reduced to {}\n{text}",
         failing.script.faults.len(),
         small.faults.len()
     );
-    assert_eq!(told, text, "it goes as it is written");
+    assert_eq!(output, text, "the replay must match the transcript");
     assert_eq!(
-        violations.first().map(|it| property(it)),
+        violations.first().map(|violation| property(violation)),
         Some(property(&failing.violations[0]))
     );
     assert!(small.faults.len() <= 3, "{text}");
 }
 
-/// Whatever a schedule does can be written down, and goes the same way again.
+/// Every schedule can be recorded and replays identically.
 #[test]
 fn a_schedule_that_is_written_down_goes_as_it_went() {
     for seed in 1..=40 {
         for kind in Kind::read("all") {
-            let chance = run(kind, seed, Mutant::None, false);
-            assert_eq!(chance.script.play(false).digest, chance.digest, "{seed}");
-            let (_, violations) = replay(&chance.script.text());
-            assert_eq!(violations, chance.violations, "{}", chance.script.text());
+            let original = run(kind, seed, Mutant::None, false);
+            assert_eq!(original.script.play(false).digest, original.digest, "{seed}");
+            let (_, violations) = replay(&original.script.text());
+            assert_eq!(violations, original.violations, "{}", original.script.text());
         }
     }
 }

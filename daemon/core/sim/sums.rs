@@ -1,14 +1,14 @@
-//! What many schedules came to: numbers by name, so that they can be kept in a file and added to later.
+//! The totals of a campaign, as named counters that can be saved and resumed.
 
 use crate::coverage::Coverage;
 use crate::kinds::Kind;
 use crate::network::SECOND;
 use crate::schedules::Outcome;
 
-/// The sums over a run of schedules.
+/// Totals over many schedules.
 #[derive(Default)]
 pub struct Sums {
-    /// Plain numbers are in it too, of the kind `sum`.
+    /// Also holds the plain counters, under the kind `sum`.
     pub coverage: Coverage,
     pub failures: Vec<String>,
 }
@@ -26,7 +26,7 @@ impl Sums {
         self.get("sum", "schedules")
     }
 
-    /// Adds one schedule.
+    /// Adds the outcome of one schedule.
     pub fn take(&mut self, kind: Kind, outcome: &Outcome) {
         self.coverage.add(&outcome.coverage);
         self.add("mode", kind.word(), 1);
@@ -39,7 +39,7 @@ impl Sums {
             ("simulated seconds", outcome.simulated / SECOND),
             ("events", outcome.events),
             ("faults", u64::from(outcome.faults)),
-            ("clocks broken", u64::from(outcome.jumps)),
+            ("clock faults", u64::from(outcome.jumps)),
             ("changes of primary", outcome.changes as u64),
             ("with a change of primary", u64::from(outcome.changes > 0)),
             ("acknowledgements", outcome.acknowledgements),
@@ -54,11 +54,12 @@ impl Sums {
         self.failures.extend(other.failures);
     }
 
-    /// How far it is.
+    /// Returns a progress line.
     pub fn line(&self) -> String {
         let seconds = self.get("sum", "milliseconds") as f64 / 1000.0;
         format!(
-            "{} schedules, {} of them on openraft, in {seconds:.0} s ({:.1} a second), {} violations, digest {:016x}",
+            "{} schedules, {} of them on openraft, in {seconds:.0} s ({:.1} per second), {} \
+             violations, digest {:016x}",
             self.schedules(),
             self.get("sum", "on openraft"),
             self.schedules() as f64 / seconds,
@@ -72,7 +73,7 @@ impl Sums {
         println!("{}", self.line());
     }
 
-    /// Keeps all of it, a number a line; whole or not at all.
+    /// Saves the totals atomically, one counter per line.
     pub fn write(&self, path: &str) {
         let failures = self
             .failures
@@ -84,23 +85,23 @@ impl Sums {
         done.unwrap_or_else(|error| panic!("{path}: {error}"));
     }
 
-    /// What was kept; nothing when there is no such file.
+    /// Loads saved totals. A missing file yields empty totals.
     pub fn read(path: &str) -> Sums {
-        let mut sums = Sums::default();
+        let mut totals = Sums::default();
         let text = std::fs::read_to_string(path).unwrap_or_default();
         for line in text.lines() {
-            let words: Vec<&'static str> = line.to_owned().leak().split('\t').collect();
-            match words[..] {
-                ["failure", text] => sums.failures.push(text.to_owned()),
+            let fields: Vec<&'static str> = line.to_owned().leak().split('\t').collect();
+            match fields[..] {
+                ["failure", text] => totals.failures.push(text.to_owned()),
                 [kind, name, to, number] => {
                     let number = number
                         .parse()
                         .unwrap_or_else(|_| panic!("{path}: `{line}`"));
-                    sums.coverage.add_number((kind, name, to), number);
+                    totals.coverage.add_number((kind, name, to), number);
                 }
                 _ => panic!("{path}: `{line}`"),
             }
         }
-        sums
+        totals
     }
 }

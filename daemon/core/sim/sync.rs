@@ -1,6 +1,6 @@
-//! Synchronous replication in the simulation: walsenders that take a new value one by one, flush
-//! replies that outlive their connection, acknowledgements by the mixture of all values in use, and
-//! the primary's daemon around `rule_step`.
+//! Synchronous replication: walsenders that reload `synchronous_standby_names` one at a time, flush
+//! replies that outlive their connection, acknowledgement under a mixture of all values in use, and
+//! the primary's loop that sets the sync quorum.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ use crate::mistakes::Mutant;
 use crate::network::{MS, Micros, SECOND};
 use crate::world::World;
 
-/// The WAL that a primary with synchronous standbys writes by itself in each tick.
+/// WAL bytes that a primary with synchronous standbys writes by itself in each tick.
 pub const NUDGE_BYTES: u64 = 8;
 
-/// So much may be written and not confirmed yet in a healthy cluster: some three seconds' worth.
+/// Maximum unacknowledged WAL in a healthy cluster, in bytes: about three seconds' worth.
 const UNCONFIRMED: u64 = 50_000;
 
-/// One connection of a standby, or what is left of it.
+/// A standby's current or most recent connection.
 #[derive(Clone, Debug)]
 pub struct Walsender {
     pub node: usize,
@@ -28,41 +28,41 @@ pub struct Walsender {
     pub name: String,
     pub started: Micros,
     pub is_connected: bool,
-    /// Gone since, or behind since.
+    /// When the standby disconnected or fell behind.
     pub late_since: Option<Micros>,
-    /// What has to be flushed to be in time, and what proves that it streams.
+    /// The LSN that the standby must flush to be on time. Flushing `proof` shows that it streams.
     pub target: Lsn,
     pub proof: Lsn,
     pub proven_since: Option<Micros>,
     pub flushed: Lsn,
-    /// Gone or gray once, by the same name.
+    /// The standby has disconnected or stalled before under this name.
     pub has_failed: bool,
-    /// When it takes the newest value.
+    /// When this walsender loads the newest setting.
     pub takes_at: Micros,
-    /// The priority by the value it works by.
+    /// Whether the setting that this walsender has loaded names it.
     pub is_named: bool,
 }
 
-/// What lives as long as one PostgreSQL process out of recovery.
+/// The synchronous replication state of a primary, for the life of its postmaster.
 #[derive(Clone, Debug)]
 pub struct Commits {
     pub epoch: Epoch,
     pub started: Micros,
     pub text: String,
-    /// The rule of the text; none = the fence.
+    /// The sync quorum that `text` denotes, or `None` for the value that blocks all commits.
     pub newest: Option<Rule>,
     pub given: RuleId,
     pub reloaded: Micros,
-    /// Values some walsender may still work by; none of them is proven gone.
+    /// The sync quorums that some walsender may still be using.
     pub evaluated: Vec<Rule>,
     pub senders: BTreeMap<SyncName, Walsender>,
     pub canary_waited: bool,
-    /// Everything up to here was acknowledged.
+    /// All WAL up to this LSN is acknowledged.
     pub acknowledged: Lsn,
 }
 
 impl Commits {
-    /// With the fence everything waits until a rule is set; a first rule may be in force at once.
+    /// Without a `first` sync quorum, all commits wait until one is set.
     pub fn new(epoch: Epoch, now: Micros, text: String, first: Option<Rule>) -> Commits {
         Commits {
             epoch,
@@ -91,7 +91,7 @@ impl Commits {
         }
     }
 
-    /// Walsenders whose time has come work by the newest value.
+    /// Loads the newest setting in the walsenders that are due.
     fn take(&mut self, now: Micros) {
         let newest = self.newest.as_ref();
         for (name, sender) in &mut self.senders {
@@ -101,7 +101,7 @@ impl Commits {
         }
     }
 
-    /// What PostgreSQL acknowledges now: the smallest k of all values in use, over all their names.
+    /// Advances the acknowledged LSN, using the smallest `k` and all names of the settings in use.
     fn acknowledge(&mut self, end: Lsn, is_alone: bool) {
         let joint;
         let rule = match &self.evaluated[..] {
@@ -118,7 +118,7 @@ impl Commits {
             .senders
             .iter()
             .filter(|(name, _)| counts(rule, name))
-            .map(|(_, it)| it.flushed)
+            .map(|(_, sender)| sender.flushed)
             .collect();
         flushed.sort_unstable_by(|left, right| right.cmp(left));
         let upto = match k {
@@ -129,23 +129,23 @@ impl Commits {
     }
 }
 
-/// A rule counts this connection.
+/// Whether the sync quorum includes this connection.
 fn counts(rule: &Rule, name: &SyncName) -> bool {
     rule.epoch == name.epoch && rule.set.get(&name.member) == Some(&name.incarnation)
 }
 
 impl World {
-    /// Commits wait for somebody now.
+    /// Whether the current mode is synchronous.
     pub fn is_sync(&self) -> bool {
         self.truth.newest().settings.mode != Mode::Async
     }
 
-    /// They do so now and then.
+    /// Whether the schedule models synchronous commits at all.
     fn has_commits(&self) -> bool {
         self.kind.mode != Mode::Async
     }
 
-    /// PostgreSQL left recovery.
+    /// Initializes synchronous replication after PostgreSQL has left recovery.
     pub fn begin_commits(&mut self, node: usize, timeline: TimelineId) {
         let ledger = &self.truth.newest().ledger;
         let epoch = ledger.entry(timeline).map(|entry| entry.epoch);
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    /// A standby's receiver has flushed what it got; the reply is on its way no longer.
+    /// Delivers a standby's flush reply to the primary.
     pub fn reply(&mut self, node: usize, primary: usize, epoch: Epoch) {
         if !self.has_commits() {
             return;
@@ -233,7 +233,7 @@ impl World {
         }
     }
 
-    /// Walsenders and acknowledgements of one tick; also on a zombie.
+    /// Advances walsenders and acknowledgements by one tick, also on a stale primary.
     pub fn advance_commits(&mut self, node: usize) {
         if self.nodes[node].postgres.commits.is_none() {
             return;
@@ -253,7 +253,7 @@ impl World {
         else {
             return;
         };
-        // The nudge: something to confirm, also before clients come in.
+        // Write some WAL for the standbys to flush, even before clients are admitted.
         data.end.0 += NUDGE_BYTES;
         for sender in commits.senders.values_mut() {
             sender.is_connected &= connected & (1 << sender.node) != 0;
@@ -271,23 +271,23 @@ impl World {
         let has_grown = commits.acknowledged > before;
         let is_mixed = commits.evaluated.len() > 1;
         let line = data.line.last().copied();
-        // Up to where it begins the timeline has nothing of its own.
+        // WAL before the start of the timeline belongs to earlier epochs.
         if let Some((timeline, begin)) = line {
-            let (epoch, told) = (commits.epoch, commits.acknowledged);
-            if told > begin {
-                self.told(epoch, timeline, told);
+            let (epoch, acknowledged) = (commits.epoch, commits.acknowledged);
+            if acknowledged > begin {
+                self.told(epoch, timeline, acknowledged);
             }
             if has_grown {
                 if is_mixed {
                     self.coverage
-                        .count("world", "acknowledged by a mixture of rules");
+                        .count("world", "acknowledged under mixed sync quorums");
                 }
                 self.check_least(node);
             }
         }
     }
 
-    /// Its walreceiver is connected to this server.
+    /// Whether the node's WAL receiver is connected to `primary`.
     fn receives_from(&self, node: usize, primary: usize) -> bool {
         let host = &self.nodes[node];
         let crate::postgres::Process::Recovery(recovery) = &host.postgres.process else {
@@ -299,7 +299,7 @@ impl World {
             && recovery.receiver.is_some_and(|to| to.member == primary)
     }
 
-    /// What a look at the primary shows of its commits.
+    /// Adds the synchronous replication state to an observation of the primary.
     pub fn fill_primary(&self, node: usize, primary: &mut Primary) {
         let Some(commits) = &self.nodes[node].postgres.commits else {
             return;
@@ -327,7 +327,7 @@ impl World {
             .collect();
     }
 
-    /// The primary's daemon does the next step of a rule change.
+    /// Runs the next step of a sync quorum change on the primary.
     pub fn set_rule(&mut self, node: usize) {
         if self.nodes[node].postgres.commits.is_none() || self.nodes[node].mind.next_rule > self.now
         {
@@ -335,8 +335,8 @@ impl World {
         }
         let pause = self.random.between(20 * MS, 80 * MS);
         self.nodes[node].mind.next_rule = self.now + pause;
-        let look = self.look(node);
-        let PostgresStatus::Primary(primary) = &look.postgres else {
+        let observation = self.look(node);
+        let PostgresStatus::Primary(primary) = &observation.postgres else {
             return;
         };
         let host = &self.nodes[node];
@@ -346,7 +346,7 @@ impl World {
         let now = self.local(node);
         let is_held = host.holder.epoch == commits.epoch && host.holder.valid_until > now;
         let step = rule_step(&SetterView {
-            state: &look.state,
+            state: &observation.state,
             epoch: commits.epoch,
             confirmed_newest: host.mind.confirmed_newest.filter(|_| is_held),
             primary,
@@ -354,14 +354,14 @@ impl World {
             reloaded_unix_ms: Some(commits.reloaded),
             canary_waited: commits.canary_waited,
         });
-        let is_proven = |rule| host.mind.proven.is_some_and(|it| it.rule == rule);
-        // The next look of the member's loop wakes it.
+        let is_proven = |rule| host.mind.proven.is_some_and(|verified| verified.rule == rule);
+        // The next iteration of the member loop wakes the setter.
         let may_rest = match &step {
             SetterStep::Rest { .. } => true,
             SetterStep::Prove { rule } => is_proven(*rule),
             _ => false,
         };
-        let newest = look
+        let newest = observation
             .state
             .live_rules
             .iter()
@@ -391,7 +391,8 @@ impl World {
                 commits.canary_waited = false;
                 commits.set(None, FENCE.to_owned(), now, &delays);
             }
-            // Seen once the backends have read the file; from then on nobody passes.
+            // The canary waits once the backends have reloaded the file. From then on, all commits
+            // wait.
             SetterStep::Canary => commits.canary_waited = true,
             SetterStep::Set { rule, text } => {
                 commits.set(newest, text, now, &delays);
@@ -402,9 +403,9 @@ impl World {
             SetterStep::AwaitWalsenders { names } => {
                 is_new = false;
                 for name in names {
-                    // Ended; it comes back and knows the newest value from its start.
+                    // Terminate the walsender. Its successor starts with the newest setting.
                     let name = name.parse();
-                    if let Some(sender) = name.ok().and_then(|it| commits.senders.get_mut(&it)) {
+                    if let Some(sender) = name.ok().and_then(|parsed| commits.senders.get_mut(&parsed)) {
                         sender.is_connected = false;
                     }
                 }
@@ -412,12 +413,12 @@ impl World {
             SetterStep::Prove { rule } => {
                 is_new = host.mind.proven.is_none_or(|proven| proven.rule != rule);
                 if is_new {
-                    commits.evaluated.retain(|it| it.id == rule);
+                    commits.evaluated.retain(|quorum| quorum.id == rule);
                     host.mind.proven = Some(Proven { rule, x: end });
                 }
             }
             SetterStep::Overridden | SetterStep::Foreign { .. } | SetterStep::Poisoned { .. } => {
-                self.violated(&format!("X28: {step:?}"));
+                self.violated(&format!("unexpected sync quorum step: {step:?}"));
                 return;
             }
         }
@@ -426,12 +427,12 @@ impl World {
         }
     }
 
-    /// What the primary tells the leader of its commits.
+    /// Returns the primary's report on synchronous replication.
     pub fn sync_report(&self, node: usize) -> Option<SyncReport> {
         let host = &self.nodes[node];
         let commits = host.postgres.commits.as_ref()?;
         let age = |since: Micros| (self.now - since) / 1000;
-        // A receiver of an older epoch may still be there, under its older name.
+        // A WAL receiver of an older epoch may still be connected under its old name.
         let standbys = commits.senders.iter();
         let standbys = standbys.filter(|(name, _)| name.epoch == commits.epoch);
         let standbys = standbys.map(|(name, sender)| StandbySeen {
@@ -444,12 +445,12 @@ impl World {
         });
         let mut standbys: Vec<StandbySeen> = standbys.collect();
         let newest = self.state_of(node).live_rules.last();
-        for (member, life) in newest.iter().flat_map(|rule| &rule.set) {
-            let is_seen = |it: &StandbySeen| it.member == *member && it.incarnation == *life;
+        for (member, incarnation) in newest.iter().flat_map(|rule| &rule.set) {
+            let is_seen = |standby: &StandbySeen| standby.member == *member && standby.incarnation == *incarnation;
             if !standbys.iter().any(is_seen) {
                 standbys.push(StandbySeen {
                     member: member.clone(),
-                    incarnation: *life,
+                    incarnation: *incarnation,
                     is_connected: false,
                     proven_for_ms: None,
                     late_for_ms: Some(age(commits.started)),
@@ -467,7 +468,7 @@ impl World {
         })
     }
 
-    /// Fetches from another sealed member what that one has more.
+    /// Fetches missing WAL from another sealed member.
     pub fn fast_forward(&mut self, node: usize, from: usize, step: u8) -> Option<Micros> {
         if step == 0 {
             return Some(self.random.between(30 * MS, 300 * MS));
@@ -496,7 +497,7 @@ impl World {
         None
     }
 
-    /// Nothing that was written lately is left unacknowledged on the open primary.
+    /// Whether recent writes on the primary are still unacknowledged.
     pub fn commits_wait(&self, primary: usize) -> bool {
         let host = &self.nodes[primary];
         let (Some(commits), Some(data)) = (&host.postgres.commits, &host.postgres.data) else {

@@ -1,5 +1,5 @@
-//! Named situations, step by step: `cases/*.txt`. Each is a list of commands, then `----`, then
-//! what happened. `UPDATE_CASES=1` writes what happens now into the files; read the difference.
+//! Recorded cases in `cases/*.txt`: commands, then `----`, then the expected output.
+//! `UPDATE_CASES=1` rewrites the output; review the diff.
 //!
 //! A case runs in the same world as the random schedules, with a fixed seed and no other faults.
 
@@ -14,7 +14,7 @@ use crate::schedules::heal;
 use crate::words::{Beginning, read_fault, read_plan, time};
 use crate::world::World;
 
-/// One running case.
+/// A running case.
 struct Case {
     world: World,
     shown: usize,
@@ -22,9 +22,9 @@ struct Case {
 
 impl Case {
     fn new(words: &[&str]) -> Case {
-        let beginning = Beginning::read(words);
-        let beginning = beginning.unwrap_or_else(|| panic!("no such cluster: {words:?}"));
-        let world = beginning.world(true);
+        let header = Beginning::read(words);
+        let header = header.unwrap_or_else(|| panic!("invalid cluster line: {words:?}"));
+        let world = header.world(true);
         Case { world, shown: 0 }
     }
 
@@ -83,13 +83,13 @@ impl Case {
             }
             "promoted-by-hand" => self.promote_by_hand(member()),
             "promoted-unseen" => self.promote_unseen(member()),
-            other => panic!("a case knows no command `{other}`"),
+            other => panic!("unknown transcript command `{other}`"),
         }
     }
 
-    /// Somebody runs `pg_ctl promote`: out of recovery without any Grant, which no schedule does.
+    /// Shows the daemon's verdict after a `pg_ctl promote` without a grant, which no schedule does.
     fn promote_by_hand(&mut self, node: usize) {
-        let look = self.world.look(node);
+        let observation = self.world.look(node);
         let mut postgres = self.world.nodes[node].postgres.clone();
         if let Some(data) = &mut postgres.data {
             let timeline = data.timeline().next();
@@ -100,21 +100,21 @@ impl Case {
             is_open: false,
         });
         let status = postgres.status(self.world.now, &self.world.names);
-        let look = crate::member::Look {
+        let observation = crate::member::Look {
             postgres: status,
-            ..look
+            ..observation
         };
-        let verdict = cluster_core::decide::decide_member(&self.world.view(node, &look));
+        let verdict = cluster_core::decide::decide_member(&self.world.view(node, &observation));
         let text = crate::actions::sentence(&verdict.action);
         self.world.say(node, || {
             format!("would do: {text} [{}]", verdict.reason.code())
         });
     }
 
-    /// The same while the daemon was away, and the host went down before it came back.
+    /// Simulates a manual promotion while the daemon was down, followed by a host crash.
     fn promote_unseen(&mut self, node: usize) {
         let host = &mut self.world.nodes[node].postgres;
-        assert!(!host.runs(), "first the host, then what happened on it");
+        assert!(!host.runs(), "the host must be down before `promoted-unseen`");
         if let Some(data) = &mut host.data {
             data.line.push((data.timeline().next(), data.end));
             data.redo = data.end;
@@ -129,63 +129,63 @@ impl Case {
         self.world.trace.as_deref().unwrap_or_default()
     }
 
-    /// What happened since the last time, and how things stand.
+    /// Returns the new trace lines and the cluster's status.
     fn tell(&mut self) -> String {
-        let mut told = String::new();
+        let mut output = String::new();
         for line in &self.trace()[self.shown..] {
-            // Without the time; a member's waiting is told only where it leads.
+            // Drop the timestamp, and the lines of members that are only waiting.
             let text = line.get(9..).unwrap_or_default();
             if text.contains(": waits [") {
                 continue;
             }
-            told.push_str(text);
-            told.push('\n');
+            output.push_str(text);
+            output.push('\n');
         }
-        told.push_str(&format!("= {}\n", self.standing()));
+        output.push_str(&format!("= {}\n", self.standing()));
         self.shown = self.trace().len();
-        told
+        output
     }
 
     fn standing(&self) -> String {
-        let truth = self.world.truth.newest();
+        let state = self.world.truth.newest();
         let primary = match self.world.open_primary() {
             Some(node) => format!(
                 "{} is primary in epoch {}",
                 self.world.names[node],
-                truth.epoch()
+                state.epoch()
             ),
-            None => format!("no primary, epoch {}", truth.epoch()),
+            None => format!("no primary, epoch {}", state.epoch()),
         };
-        let unwell = self.world.unwell();
-        let unwell: Vec<&str> = unwell
+        let problems = self.world.unwell();
+        let problems: Vec<&str> = problems
             .iter()
             .filter_map(|text| text.split_once(": ").map(|(_, text)| text))
             .collect();
-        if unwell.is_empty() {
-            format!("{primary}, all well")
+        if problems.is_empty() {
+            format!("{primary}, healthy")
         } else {
-            format!("{primary}; {}", unwell.join("; "))
+            format!("{primary}; {}", problems.join("; "))
         }
     }
 }
 
-/// Runs the commands of a case; the same text with what happened now, and what is violated.
+/// Runs a case. Returns the transcript with the current output, and the violations.
 pub fn replay(text: &str) -> (String, Vec<String>) {
     let mut case: Option<Case> = None;
     let mut out = String::new();
-    let mut is_told = false;
+    let mut in_output = false;
     for line in text.lines() {
         if line == "----" {
-            let told = case.as_mut().map(Case::tell).unwrap_or_default();
+            let output = case.as_mut().map(Case::tell).unwrap_or_default();
             out.push_str("----\n");
-            out.push_str(&told);
-            is_told = true;
+            out.push_str(&output);
+            in_output = true;
             continue;
         }
         if line.trim().is_empty() {
-            is_told = false;
+            in_output = false;
         }
-        if is_told {
+        if in_output {
             continue;
         }
         out.push_str(line);
@@ -207,9 +207,9 @@ pub fn replay(text: &str) -> (String, Vec<String>) {
 }
 
 fn cases() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/cases");
-    let mut found: Vec<PathBuf> = std::fs::read_dir(folder)
-        .expect("the folder of the cases")
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/cases");
+    let mut found: Vec<PathBuf> = std::fs::read_dir(directory)
+        .expect("the cases directory exists")
         .filter_map(|entry| entry.ok().map(|entry| entry.path()))
         .filter(|path| path.extension().is_some_and(|ending| ending == "txt"))
         .collect();
@@ -224,32 +224,33 @@ fn every_case_goes_as_it_is_written() {
     assert!(cases.len() >= 12, "only {} cases were found", cases.len());
     let mut different = Vec::new();
     for path in cases {
-        let written = std::fs::read_to_string(&path).expect("a readable case");
-        let (now, violations) = replay(&written);
+        let written = std::fs::read_to_string(&path).expect("the case is readable");
+        let (actual, violations) = replay(&written);
         assert!(violations.is_empty(), "{}: {violations:?}", path.display());
         if is_update {
-            std::fs::write(&path, &now).expect("a writable case");
-        } else if now != written {
-            let first = now
+            std::fs::write(&path, &actual).expect("the case is writable");
+        } else if actual != written {
+            let first = actual
                 .lines()
                 .zip(written.lines())
-                .find(|(now, then)| now != then);
+                .find(|(actual, expected)| actual != expected);
             different.push(format!("{}: first difference {first:?}", path.display()));
         }
     }
     assert!(
         different.is_empty(),
-        "{}\nwhen that is meant: UPDATE_CASES=1 cargo test -p cluster-core --test sim case",
+        "{}\nif this is intended, run: UPDATE_CASES=1 cargo test -p cluster-core --test sim \
+         case",
         different.join("\n")
     );
 }
 
-/// A case whose text is wrong must be noticed.
+/// A wrong expected output must be detected.
 #[test]
 fn a_case_that_goes_otherwise_is_noticed() {
     let text = "cluster a b c\nuntil-well\nhost-lost a\nadvance 5s\n----\n= nothing\n";
     assert_ne!(replay(text).0, text);
 }
 
-/// Milliseconds are not lost on the way.
+/// The time units are consistent.
 const _: () = assert!(SECOND == 1000 * MS);

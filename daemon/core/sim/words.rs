@@ -1,6 +1,6 @@
-//! The words of a transcript, both ways: its `cluster` line, and every fault.
+//! Formats and parses transcripts: the `cluster` line and the faults.
 //!
-//! What is written is exact: a schedule that was written down goes as it went.
+//! The format is lossless, so a recorded schedule replays exactly.
 
 use std::fmt::Write;
 
@@ -16,22 +16,22 @@ use crate::mistakes::Mutant;
 use crate::network::{Micros, SECOND};
 use crate::world::Setup;
 
-/// How a transcript begins: `cluster a b c …`.
+/// The first line of a transcript: `cluster a b c …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beginning {
     pub setup: Setup,
-    /// Of the world; none: as in every case that names none, with nothing going on by itself.
+    /// The world's seed. `None` selects the default seed, with no client writes or probe failures.
     pub seed: Option<u64>,
     pub mutant: Mutant,
 }
 
-/// `3.25s`.
+/// Formats a duration such as `3.25s`.
 pub fn seconds(time: Micros) -> String {
     let text = format!("{}.{:06}", time / SECOND, time % SECOND);
     format!("{}s", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
-/// The same, read.
+/// Parses a duration such as `3.25s`.
 pub fn time(text: &str) -> Option<Micros> {
     let (whole, part) = text
         .strip_suffix('s')?
@@ -41,9 +41,9 @@ pub fn time(text: &str) -> Option<Micros> {
     Some(whole.parse::<Micros>().ok()? * SECOND + part)
 }
 
-/// Members are named by their place in the alphabet; a witness is `w`.
-fn name_of(place: usize) -> char {
-    char::from(b'a' + place as u8)
+/// Members are named `a`, `b`, … by node index. The witness is `w`.
+fn name_of(index: usize) -> char {
+    char::from(b'a' + index as u8)
 }
 
 fn tag_words(tags: &Tags) -> String {
@@ -72,8 +72,8 @@ fn read_tags(text: &str) -> Option<Tags> {
         match word.split_once('=') {
             None if word == "nofailover" => tags.nofailover = true,
             None if word == "nosync" => tags.nosync = true,
-            Some(("failover_priority", it)) => tags.failover_priority = Some(it.parse().ok()?),
-            Some(("sync_priority", it)) => tags.sync_priority = Some(it.parse().ok()?),
+            Some(("failover_priority", value)) => tags.failover_priority = Some(value.parse().ok()?),
+            Some(("sync_priority", value)) => tags.sync_priority = Some(value.parse().ok()?),
             _ => return None,
         }
     }
@@ -81,13 +81,13 @@ fn read_tags(text: &str) -> Option<Tags> {
 }
 
 impl Beginning {
-    /// The line, without its first word.
+    /// Formats the line, without the leading `cluster`.
     pub fn text(&self) -> String {
         let setup = &self.setup;
         let mut text = String::new();
-        for place in 0..setup.databases {
-            let tags = setup.tags.get(place).map(tag_words).unwrap_or_default();
-            let _ = write!(text, "{}{tags} ", name_of(place));
+        for index in 0..setup.databases {
+            let tags = setup.tags.get(index).map(tag_words).unwrap_or_default();
+            let _ = write!(text, "{}{tags} ", name_of(index));
         }
         if setup.has_witness {
             text.push_str("witness ");
@@ -122,7 +122,7 @@ impl Beginning {
         text
     }
 
-    /// Reads the words of the line.
+    /// Parses the words that follow `cluster`.
     pub fn read(words: &[&str]) -> Option<Beginning> {
         let mut setup = Setup {
             databases: 0,
@@ -141,18 +141,18 @@ impl Beginning {
                     setup.databases += 1;
                     setup.tags.push(read_tags(tags.trim_end_matches(')'))?);
                 }
-                Some(("preset", it)) => setup.preset = it.parse().ok()?,
-                Some(("mode", it)) => setup.kind = *Kind::read(it).first()?,
-                // Whoever says nothing of the least means all of them.
-                Some(("k", it)) => (setup.k, setup.k_min) = (it.parse().ok()?, it.parse().ok()?),
-                Some(("k_min", it)) => setup.k_min = it.parse().ok()?,
-                Some(("zones", it)) => {
-                    let zones = it.bytes().map(|zone| zone - b'0');
+                Some(("preset", value)) => setup.preset = value.parse().ok()?,
+                Some(("mode", value)) => setup.kind = *Kind::read(value).first()?,
+                // `k_min` defaults to `k`.
+                Some(("k", value)) => (setup.k, setup.k_min) = (value.parse().ok()?, value.parse().ok()?),
+                Some(("k_min", value)) => setup.k_min = value.parse().ok()?,
+                Some(("zones", value)) => {
+                    let zones = value.bytes().map(|zone| zone - b'0');
                     setup.zones = zones.enumerate().collect();
                 }
-                Some(("brings", it)) => setup.brings = it.parse().ok()?,
-                Some(("seed", it)) => seed = Some(it.parse().ok()?),
-                Some(("mutant", it)) => mutant = Mutant::read(it)?,
+                Some(("brings", value)) => setup.brings = value.parse().ok()?,
+                Some(("seed", value)) => seed = Some(value.parse().ok()?),
+                Some(("mutant", value)) => mutant = Mutant::read(value)?,
                 Some(_) => return None,
             }
         }
@@ -164,7 +164,7 @@ impl Beginning {
     }
 }
 
-/// `apply-lag=100 damage=20 writes=150`.
+/// Formats the conditions, such as `apply-lag=100 damage=20 writes=150`.
 pub fn plan_text(plan: &Plan) -> String {
     let Plan {
         apply_lag,
@@ -175,7 +175,7 @@ pub fn plan_text(plan: &Plan) -> String {
     format!("apply-lag={apply_lag} damage={damage} writes={writes}")
 }
 
-/// Changes what the words name.
+/// Parses conditions into `plan`.
 pub fn read_plan(plan: &mut Plan, words: &[&str]) -> Option<()> {
     for word in words {
         let (name, number) = word.split_once('=')?;
@@ -190,7 +190,7 @@ pub fn read_plan(plan: &mut Plan, words: &[&str]) -> Option<()> {
     Some(())
 }
 
-/// One line: what, whom, and for how long.
+/// Formats a fault: kind, target and duration.
 pub fn fault_text(fault: &Fault, names: &[MemberName]) -> String {
     let lasts = fault.lasts.map(|lasts| format!(" for {}", seconds(lasts)));
     format!(
@@ -222,8 +222,8 @@ fn what_text(what: &What, names: &[MemberName]) -> String {
             format!("split {groups}")
         }
         What::SlowNetwork(slowest, loss) => format!("slow {} {loss}", seconds(*slowest)),
-        What::Clock(node, what, whose) => {
-            let whose = match whose {
+        What::Clock(node, what, target) => {
+            let target = match target {
                 Whose::Both => "both",
                 Whose::Daemon => "daemon",
                 Whose::Guard => "guard",
@@ -233,7 +233,7 @@ fn what_text(what: &What, names: &[MemberName]) -> String {
                 Break::Jump(by) => format!("ahead {}", seconds(by.unsigned_abs())),
                 Break::Rate(rate) => format!("rate {}", seconds(*rate)),
             };
-            format!("clock {} {whose} {what}", names[*node])
+            format!("clock {} {target} {what}", names[*node])
         }
         What::Asked(kind) => request_text(kind),
         What::CalledOff => "call-off".to_owned(),
@@ -243,15 +243,15 @@ fn what_text(what: &What, names: &[MemberName]) -> String {
         What::PresetSet(preset) => format!("set preset {}", preset.word()),
         What::Changed(setting) => setting_text(setting, names),
         What::Maintained(node) => format!("maintenance {}", names[*node]),
-        What::SwitchoverAt(later, None) => format!("scheduled-switchover {}", seconds(*later)),
-        What::SwitchoverAt(later, Some(to)) => {
-            format!("scheduled-switchover {} {to}", seconds(*later))
+        What::SwitchoverAt(delay, None) => format!("scheduled-switchover {}", seconds(*delay)),
+        What::SwitchoverAt(delay, Some(to)) => {
+            format!("scheduled-switchover {} {to}", seconds(*delay))
         }
-        What::RestartAt(later, node, is_primary) => {
+        What::RestartAt(delay, node, is_primary) => {
             let role = if *is_primary { "primary" } else { "replica" };
             format!(
                 "scheduled-restart {} {} {role}",
-                seconds(*later),
+                seconds(*delay),
                 names[*node]
             )
         }
@@ -294,40 +294,40 @@ fn setting_text(setting: &Setting, names: &[MemberName]) -> String {
     }
 }
 
-/// Reads one line; none when it is no fault.
+/// Parses a line. Returns `None` if it is not a fault.
 pub fn read_fault(words: &[&str], names: &[MemberName]) -> Option<Fault> {
     let (words, lasts) = match words {
         [head @ .., "for", length] => (head, Some(time(length)?)),
         _ => (words, None),
     };
-    let what = read_what(words, names)?;
-    Some(Fault { what, lasts })
+    let kind = read_what(words, names)?;
+    Some(Fault { what: kind, lasts })
 }
 
 fn read_what(words: &[&str], names: &[MemberName]) -> Option<What> {
-    let place = |name: &str| names.iter().position(|known| known.as_str() == name);
+    let node_index = |name: &str| names.iter().position(|known| known.as_str() == name);
     Some(match words {
-        ["host-lost", node] => What::HostLost(place(node)?),
-        ["host-frozen", node] => What::HostFrozen(place(node)?),
-        ["daemon-killed", node] => What::DaemonKilled(place(node)?),
-        ["daemon-frozen", node] => What::DaemonFrozen(place(node)?),
+        ["host-lost", node] => What::HostLost(node_index(node)?),
+        ["host-frozen", node] => What::HostFrozen(node_index(node)?),
+        ["daemon-killed", node] => What::DaemonKilled(node_index(node)?),
+        ["daemon-frozen", node] => What::DaemonFrozen(node_index(node)?),
         ["dies-after-steps", node, steps] => {
-            What::DiesAfterSteps(place(node)?, steps.parse().ok()?)
+            What::DiesAfterSteps(node_index(node)?, steps.parse().ok()?)
         }
-        ["postgres-killed", node] => What::PostgresKilled(place(node)?),
-        ["postgres-wedged", node] => What::PostgresWedged(place(node)?),
-        ["storage-stuck", node] => What::StorageStuck(place(node)?),
-        ["foreign-start", node] => What::ForeignStart(place(node)?),
-        ["wiped", node] => What::Wiped(place(node)?),
-        ["cut", node] => What::CutOff(place(node)?),
-        ["deaf", node] => What::Deaf(place(node)?),
-        ["mute", node] => What::Mute(place(node)?),
-        ["link-cut", node, other] => What::LinkCut(place(node)?, place(other)?),
-        ["way-cut", node, other] => What::OneWayCut(place(node)?, place(other)?),
+        ["postgres-killed", node] => What::PostgresKilled(node_index(node)?),
+        ["postgres-wedged", node] => What::PostgresWedged(node_index(node)?),
+        ["storage-stuck", node] => What::StorageStuck(node_index(node)?),
+        ["foreign-start", node] => What::ForeignStart(node_index(node)?),
+        ["wiped", node] => What::Wiped(node_index(node)?),
+        ["cut", node] => What::CutOff(node_index(node)?),
+        ["deaf", node] => What::Deaf(node_index(node)?),
+        ["mute", node] => What::Mute(node_index(node)?),
+        ["link-cut", node, other] => What::LinkCut(node_index(node)?, node_index(other)?),
+        ["way-cut", node, other] => What::OneWayCut(node_index(node)?, node_index(other)?),
         ["split", groups] => What::Split(groups.bytes().map(|group| group - b'0').collect()),
         ["slow", slowest, loss] => What::SlowNetwork(time(slowest)?, loss.parse().ok()?),
-        ["clock", node, whose, what, by] => {
-            let whose = match *whose {
+        ["clock", node, target, what, by] => {
+            let target = match *target {
                 "both" => Whose::Both,
                 "daemon" => Whose::Daemon,
                 "guard" => Whose::Guard,
@@ -340,29 +340,29 @@ fn read_what(words: &[&str], names: &[MemberName]) -> Option<What> {
                 "rate" => Break::Rate(by),
                 _ => return None,
             };
-            What::Clock(place(node)?, what, whose)
+            What::Clock(node_index(node)?, what, target)
         }
         ["call-off"] => What::CalledOff,
         ["pause"] => What::Paused,
-        ["replace", node] => What::Replaced(place(node)?),
-        ["remove", node] => What::Removed(place(node)?),
-        ["maintenance", node] => What::Maintained(place(node)?),
-        ["scheduled-switchover", later] => What::SwitchoverAt(time(later)?, None),
-        ["scheduled-switchover", later, to] => {
-            What::SwitchoverAt(time(later)?, Some(to.parse().ok()?))
+        ["replace", node] => What::Replaced(node_index(node)?),
+        ["remove", node] => What::Removed(node_index(node)?),
+        ["maintenance", node] => What::Maintained(node_index(node)?),
+        ["scheduled-switchover", delay] => What::SwitchoverAt(time(delay)?, None),
+        ["scheduled-switchover", delay, to] => {
+            What::SwitchoverAt(time(delay)?, Some(to.parse().ok()?))
         }
-        ["scheduled-restart", later, node, role] => {
-            What::RestartAt(time(later)?, place(node)?, *role == "primary")
+        ["scheduled-restart", delay, node, role] => {
+            What::RestartAt(time(delay)?, node_index(node)?, *role == "primary")
         }
         ["unschedule"] => What::Unscheduled,
-        ["snapshot", node] => What::SnapshotAsked(place(node)?),
-        ["wait-cancelled", node] => What::WaitCancelled(place(node)?),
-        ["restore", node] => What::RestoreAsked(place(node)?),
+        ["snapshot", node] => What::SnapshotAsked(node_index(node)?),
+        ["wait-cancelled", node] => What::WaitCancelled(node_index(node)?),
+        ["restore", node] => What::RestoreAsked(node_index(node)?),
         ["restore-undone"] => What::RestoreUndone,
         ["restore-confirmed"] => What::RestoreConfirmed,
         ["set", "parameter", value] => What::ParameterSet((*value).to_owned()),
         ["set", "preset", preset] => What::PresetSet(preset.parse().ok()?),
-        ["set", setting @ ..] => What::Changed(read_setting(setting, &place)?),
+        ["set", setting @ ..] => What::Changed(read_setting(setting, &node_index)?),
         _ => What::Asked(read_request(words)?),
     })
 }
@@ -393,7 +393,7 @@ fn read_request(words: &[&str]) -> Option<RequestKind> {
     })
 }
 
-fn read_setting(words: &[&str], place: &dyn Fn(&str) -> Option<usize>) -> Option<Setting> {
+fn read_setting(words: &[&str], node_index: &dyn Fn(&str) -> Option<usize>) -> Option<Setting> {
     Some(match words {
         ["mode", "async"] => Setting::Mode(Mode::Async),
         ["mode", "sync"] => Setting::Mode(Mode::Sync),
@@ -401,11 +401,11 @@ fn read_setting(words: &[&str], place: &dyn Fn(&str) -> Option<usize>) -> Option
         ["k", k] => Setting::K(k.parse().ok()?),
         ["k_min", k_min] => Setting::KMin(k_min.parse().ok()?),
         ["zone", node, zone] => {
-            Setting::Zone(place(node)?, (*zone != "none").then(|| (*zone).to_owned()))
+            Setting::Zone(node_index(node)?, (*zone != "none").then(|| (*zone).to_owned()))
         }
-        ["nosync", node, nosync] => Setting::NoSync(place(node)?, nosync.parse().ok()?),
+        ["nosync", node, nosync] => Setting::NoSync(node_index(node)?, nosync.parse().ok()?),
         ["sync_priority", node, priority] => {
-            Setting::SyncPriority(place(node)?, priority.parse().ok()?)
+            Setting::SyncPriority(node_index(node)?, priority.parse().ok()?)
         }
         ["back"] => Setting::Back,
         _ => return None,

@@ -1,7 +1,8 @@
-//! The simulated world: hosts with clocks, guards, daemons and PostgreSQLs; one queue of events.
+//! The simulated world: hosts with clocks, guards, daemons and PostgreSQL servers, driven by one
+//! event queue.
 //!
-//! It runs the core's own functions unchanged. Nothing here decides anything; `member.rs`,
-//! `actions.rs` and `leader.rs` are a small shell around `decide_member` and `decide_cluster`.
+//! It runs the core's functions unchanged and makes no decisions itself. `member.rs`, `actions.rs`
+//! and `leader.rs` are thin wrappers around `decide_member` and `decide_cluster`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -34,10 +35,10 @@ use crate::queue::Queue;
 use crate::raft::{RaftNode, Truth};
 use crate::random::Random;
 
-/// The longest a loop is away, for the granter's credit.
+/// The maximum interval between loop iterations, which the granter credits as elapsed time.
 pub const TICK: Duration = Duration::from_millis(35);
 
-/// The dead-man's switch.
+/// The guard, which kills the primary before its lease expires.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Guard {
     pub armed: Option<Epoch>,
@@ -47,7 +48,7 @@ pub struct Guard {
     pub timer_at: Option<Micros>,
 }
 
-/// What a daemon knows only as long as it lives.
+/// A daemon's in-memory state, lost when it crashes.
 #[derive(Clone, Debug, Default)]
 pub struct Mind {
     pub doing: Option<Doing>,
@@ -56,9 +57,9 @@ pub struct Mind {
     pub is_prepared: bool,
     pub drained: Option<(RequestId, cluster_core::model::Lsn)>,
     pub done_request: Option<RequestId>,
-    /// A Release under way, and when its answer is given up.
+    /// The epoch of a `Release` in flight, and when the request times out.
     pub releasing: Option<(Epoch, Micros)>,
-    /// The epoch whose lease is to be renewed, by its latest look.
+    /// The epoch whose lease to renew, as of the latest observation.
     pub renews: Option<Epoch>,
     pub retries: cluster_core::decide::retry::Retries,
     pub pause: cluster_core::decide::pause::PauseGuard,
@@ -66,7 +67,7 @@ pub struct Mind {
     pub rewind_impossible: bool,
     pub gave_up: Option<(Epoch, String)>,
     pub lowering: Option<cluster_core::model::view::Lowering>,
-    /// Committed entries a leader had when it was first heard.
+    /// The leader's commit index at first contact.
     pub current_from: Option<usize>,
     pub is_current: bool,
     pub is_dirty: bool,
@@ -74,16 +75,16 @@ pub struct Mind {
     pub next_renewal: Micros,
     pub next_report: Micros,
     pub last_reason: &'static str,
-    /// What its PostgreSQL was at the last decision.
+    /// The PostgreSQL status at the last decision.
     pub last_seen: &'static str,
-    /// X, for the newest rule proven.
+    /// The newest sync quorum verified to be in effect, and the LSN read at that time.
     pub proven: Option<cluster_core::model::confirmation::Proven>,
-    /// The newest rule by the newest confirmed renewal.
+    /// The newest sync quorum according to the latest confirmed renewal.
     pub confirmed_newest: Option<cluster_core::model::RuleId>,
     pub next_rule: Micros,
 }
 
-/// A confirmation round under way.
+/// A confirmation round in progress.
 #[derive(Clone, Debug)]
 pub struct Round {
     pub id: u64,
@@ -96,7 +97,7 @@ pub struct Round {
     pub acknowledged: u32,
 }
 
-/// What a leading daemon knows.
+/// A daemon's in-memory state as leader.
 #[derive(Clone, Debug)]
 pub struct Lead {
     pub granter: Granter,
@@ -112,7 +113,7 @@ pub struct Lead {
     pub requests: BTreeMap<RequestId, (cluster_core::model::request::Step, Moment)>,
     pub grants: Vec<Moment>,
     pub last_verdict: &'static str,
-    /// The wait is over since then; for a mutant.
+    /// When the wait for the lease ended. Only a mutant reads it.
     pub over_since: Option<Micros>,
 }
 
@@ -136,7 +137,7 @@ impl Lead {
         }
     }
 
-    /// What an earlier time as leader saw is old.
+    /// Discards the observations of an earlier term.
     pub fn forget(&mut self) {
         self.reports.clear();
         self.arrived.clear();
@@ -154,13 +155,14 @@ pub struct Node {
     pub tags: Tags,
     pub id: NodeId,
     pub clock: Clock,
-    /// The same, unless clocks may do as they like.
+    /// Equal to `clock`, except under clock faults.
     pub guard_clock: Clock,
     pub host_up: bool,
     pub host_frozen: bool,
     pub daemon_up: bool,
     pub daemon_frozen: bool,
-    /// Thawed a moment ago: its guard may need K_hard (DESIGN section 1).
+    /// After a thaw, the guard has until this time (`stop_hard`) to kill the primary. See section 1
+    /// of `docs/internals/design.md`.
     pub thawed_until: Micros,
     pub start: u32,
     pub raft: RaftNode,
@@ -176,11 +178,11 @@ pub struct Node {
     pub storage_stuck: Option<Micros>,
     pub inbox: Vec<Message>,
     pub chores: Chores,
-    /// Dies after so many steps of actions.
+    /// The daemon crashes after this many action steps.
     pub dies_after_steps: Option<u32>,
 }
 
-/// What can happen next.
+/// A scheduled event.
 #[derive(Clone, Debug)]
 pub enum Event {
     Tick,
@@ -195,17 +197,17 @@ pub enum Event {
     Resume,
 }
 
-/// Everything.
+/// The complete simulation state.
 pub struct World {
     pub now: Micros,
     pub kind: Kind,
-    /// The settings of its beginning.
+    /// The initial settings.
     pub home: Settings,
-    /// Operators change who confirms commits.
+    /// Operators change the durability settings.
     pub changes: bool,
-    /// A schedule asks for backups.
+    /// Scheduled backups are enabled.
     pub has_backups: bool,
-    /// Of whoever has nothing to complain of.
+    /// The health report of a member without problems.
     pub good_health: Health,
     pub random: Random,
     pub names: Vec<MemberName>,
@@ -215,23 +217,23 @@ pub struct World {
     pub timelines: Timelines,
     pub coverage: Coverage,
     pub mutant: Mutant,
-    /// The real Raft; none: the model of `raft.rs`.
+    /// The openraft instances, or `None` to use the model in `raft.rs`.
     pub library: Option<Library>,
     pub watch: Watch,
     pub plan: Plan,
     pub next_round: u64,
     pub next_number: u32,
     pub activated: BTreeSet<Epoch>,
-    /// Who holds the newest committed reign.
+    /// The holder of the newest committed epoch.
     pub holder: Option<usize>,
-    /// How many things have happened.
+    /// Number of events processed.
     pub events: u64,
     pub violations: Vec<String>,
     pub trace: Option<Vec<String>>,
     queue: Queue<Event>,
 }
 
-/// Who takes part and how.
+/// The configuration of a simulated cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
     pub kind: Kind,
@@ -239,19 +241,19 @@ pub struct Setup {
     pub has_witness: bool,
     pub preset: Preset,
     pub tags: Vec<Tags>,
-    /// Members that bring a data directory.
+    /// Number of members that start with an existing data directory.
     pub brings: usize,
-    /// Who confirms commits.
+    /// Number of synchronous standbys.
     pub k: u32,
     pub k_min: u32,
-    /// The zone of each member, by its place.
+    /// The zone of each member, by node index.
     pub zones: BTreeMap<usize, u8>,
-    /// Operators change who confirms commits, and may make it nobody.
+    /// Operators change the durability settings; with `may_be_async`, also to `async` mode.
     pub changes: bool,
     pub may_be_async: bool,
-    /// A schedule asks for backups.
+    /// Scheduled backups are enabled.
     pub has_backups: bool,
-    /// The real Raft, not the model of it.
+    /// Use openraft instead of the Raft model.
     pub on_openraft: bool,
 }
 
@@ -280,21 +282,21 @@ impl World {
         let mut random = Random::new(seed);
         let mut nodes = Vec::new();
         let count = setup.databases + usize::from(setup.has_witness);
-        for place in 0..count {
-            nodes.push(new_node(place, setup, &mut random));
+        for index in 0..count {
+            nodes.push(new_node(index, setup, &mut random));
         }
         let names: Vec<MemberName> = nodes.iter().map(|node| node.name.clone()).collect();
         let voters = nodes.iter().map(|node| node.id).collect();
-        let truth = Truth {
+        let log = Truth {
             states: vec![Rc::default()],
             voters,
             ..Truth::default()
         };
-        let home = settings_of(setup, &names);
+        let initial_settings = settings_of(setup, &names);
         let mut world = World {
             now: SECOND,
             kind: setup.kind,
-            home,
+            home: initial_settings,
             changes: setup.changes,
             has_backups: setup.has_backups,
             good_health: Health::default(),
@@ -302,7 +304,7 @@ impl World {
             names,
             nodes,
             network: Network::new(count),
-            truth,
+            truth: log,
             timelines: Timelines::default(),
             coverage: Coverage::default(),
             mutant,
@@ -323,7 +325,7 @@ impl World {
         world
     }
 
-    /// The group forms with its first entry on every member.
+    /// Forms the Raft group, with the first entry on every member.
     fn form(&mut self, openraft: Option<u64>) {
         let founders = self
             .nodes
@@ -338,7 +340,7 @@ impl World {
         let form = Command::Form {
             identity: Identity {
                 id: ClusterId("sim".to_owned()),
-                name: "sim".parse().expect("a good name"),
+                name: "sim".parse().expect("valid name"),
                 generation: Generation(1),
             },
             members: founders,
@@ -357,9 +359,9 @@ impl World {
             node.raft.highest_term = 1;
         }
         self.nodes[0].raft.leading = Some(vote);
-        let place = self.propose(0, form).expect("it leads");
+        let entry_id = self.propose(0, form).expect("node 0 is the leader");
         for node in 1..self.nodes.len() {
-            self.nodes[node].raft.log.push(place);
+            self.nodes[node].raft.log.push(entry_id);
         }
         self.become_leader(0, vote);
     }
@@ -368,7 +370,7 @@ impl World {
         self.queue.push(self.now + delay, event);
     }
 
-    /// Runs until `end`, or until something is violated.
+    /// Runs until `end` or the first violation.
     pub fn run_until(&mut self, end: Micros) {
         while self.violations.is_empty() {
             let Some((at, event)) = self.queue.pop_until(end) else {
@@ -420,7 +422,7 @@ impl World {
         self.stream_wal();
     }
 
-    /// Sends; the network may lose it.
+    /// Sends a message, which the network may lose.
     pub fn send(&mut self, from: usize, to: usize, message: Message) {
         if let Some(delay) = self.network.delay(&mut self.random, from, to) {
             self.after(delay, Event::Deliver { to, message });
@@ -443,17 +445,17 @@ impl World {
         self.nodes[node].clock.read(self.now)
     }
 
-    /// What the guard's clock shows.
+    /// Reads the guard's clock.
     pub fn local_of_guard(&self, node: usize) -> Moment {
         self.nodes[node].guard_clock.read(self.now)
     }
 
-    /// The truth as applied at this member.
+    /// Returns the cluster state that this member has applied.
     pub fn state_of(&self, node: usize) -> &Rc<ClusterState> {
         &self.truth.states[self.nodes[node].raft.applied]
     }
 
-    /// Its daemon works.
+    /// Whether the node's daemon is running and not frozen.
     pub fn answers(&self, node: usize) -> bool {
         let host = &self.nodes[node];
         host.host_up && !host.host_frozen && host.daemon_up && !host.daemon_frozen
@@ -463,13 +465,13 @@ impl World {
         self.names.iter().position(|known| known == name)
     }
 
-    pub fn violated(&mut self, what: &str) {
-        let text = format!("at {:.3} s: {what}", self.now as f64 / SECOND as f64);
+    pub fn violated(&mut self, message: &str) {
+        let text = format!("at {:.3} s: {message}", self.now as f64 / SECOND as f64);
         self.say_world(|| format!("VIOLATION {text}"));
         self.violations.push(text);
     }
 
-    /// One line of the trace about a member.
+    /// Adds a line about a member to the trace.
     pub fn say(&mut self, node: usize, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             let seconds = self.now as f64 / SECOND as f64;
@@ -484,7 +486,7 @@ impl World {
         }
     }
 
-    /// The member that is primary in truth and open to clients, if any.
+    /// Returns the member whose server is actually a primary that admits clients, if any.
     pub fn open_primary(&self) -> Option<usize> {
         (0..self.nodes.len()).find(|node| {
             let host = &self.nodes[*node];
@@ -501,7 +503,7 @@ impl World {
 }
 
 fn settings_of(setup: &Setup, names: &[MemberName]) -> Settings {
-    let zone = |(place, zone): (&usize, &u8)| (names[*place].clone(), format!("zone{zone}"));
+    let zone = |(index, zone): (&usize, &u8)| (names[*index].clone(), format!("zone{zone}"));
     Settings {
         preset: setup.preset,
         mode: setup.kind.mode,
@@ -516,27 +518,27 @@ fn settings_of(setup: &Setup, names: &[MemberName]) -> Settings {
     }
 }
 
-fn new_node(place: usize, setup: &Setup, random: &mut Random) -> Node {
-    let is_witness = place >= setup.databases;
+fn new_node(index: usize, setup: &Setup, random: &mut Random) -> Node {
+    let is_witness = index >= setup.databases;
     let name = if is_witness {
         "w"
     } else {
-        ["a", "b", "c", "d", "e"][place]
+        ["a", "b", "c", "d", "e"][index]
     };
     let mut postgres = Postgres::empty();
-    if place < setup.brings {
-        postgres.data = Some(crate::postgres::first_data(6_900_000_000 + place as u64));
+    if index < setup.brings {
+        postgres.data = Some(crate::postgres::first_data(6_900_000_000 + index as u64));
     }
     let clock = Clock::new(random.between(995_000, 1_005_000));
     Node {
-        name: name.parse().expect("a good name"),
+        name: name.parse().expect("valid name"),
         kind: if is_witness {
             MemberKind::Witness
         } else {
             MemberKind::Database
         },
-        tags: setup.tags.get(place).cloned().unwrap_or_default(),
-        id: NodeId(place as u64 + 1),
+        tags: setup.tags.get(index).cloned().unwrap_or_default(),
+        id: NodeId(index as u64 + 1),
         clock,
         guard_clock: clock,
         host_up: true,

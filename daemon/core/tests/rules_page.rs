@@ -1,7 +1,5 @@
-//! `docs/reference/reasons.md` says what the code says: every rule of the leader in its order, every reason with
-//! its code. The page is generated here; `UPDATE_DOCS=1` writes it, otherwise a stale page fails.
-//!
-//! It holds no text of its own about a rule: names and meanings come from the decision core.
+//! Generates `docs/reference/reasons.md` from the core's decision rules and reasons. The test fails
+//! if the page is stale, and `UPDATE_DOCS=1` rewrites it.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,8 +10,7 @@ use cluster_core::decide::reason::ALL;
 const HEAD: &str = "\
 # Rules and reasons
 
-This page is generated from the decision core (`decide/cluster.rs` and `decide/reason.rs` in
-`daemon/core/src`). Do not edit it; after a change run
+This page is generated from the decision core (`daemon/core/src/decide`). Do not edit it. After a change, run:
 
     UPDATE_DOCS=1 cargo test -p cluster-core --test rules_page
 
@@ -30,16 +27,16 @@ ones. If none applies, the cluster is `steady`. The name appears in logs as `rul
 const REASONS_HEAD: &str = "\
 ## Reasons
 
-Everything that is done, and everything that is waited for, has one of these reasons. The code stands in logs as
-`reason` and in `clusterctl status`. It stays the same between releases; the sentence may change. What belongs to one
-occurrence only (a member, an epoch, a position) follows the sentence in brackets.
+Every action and every wait has one of these reasons. The code appears in logs as `reason` and in `clusterctl status`.
+Codes are stable between releases; the descriptions may change. Details such as a member, an epoch or an LSN follow the
+description in parentheses.
 
 ";
 
 fn page() -> String {
     let mut page = HEAD.to_owned() + RULES_HEAD;
-    for (rule, place) in RULES.iter().zip(1..) {
-        let _ = writeln!(page, "{place}. `{}`", rule.name);
+    for (rule, number) in RULES.iter().zip(1..) {
+        let _ = writeln!(page, "{number}. `{}`", rule.name);
     }
     page.push('\n');
     page.push_str(REASONS_HEAD);
@@ -58,7 +55,7 @@ fn file() -> PathBuf {
 fn rules_page_says_what_the_code_says() {
     let wanted = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(file(), &wanted).expect("docs/reference/reasons.md can be written");
+        std::fs::write(file(), &wanted).expect("docs/reference/reasons.md is writable");
     }
     let found = std::fs::read_to_string(file()).unwrap_or_default();
     let first = wanted

@@ -1,7 +1,7 @@
-//! What was stored once is read for ever, and as long as nothing new is used it is written as it
-//! was: in a rolling upgrade members of two versions read each other's log.
+//! Stored formats stay readable, and are written unchanged unless a new feature is used: during a
+//! rolling upgrade, members of two versions read each other's log.
 //!
-//! `stored/` is frozen: the files of a format are never edited. A new format gets new files.
+//! Never edit the files in `stored/`. A new format gets new files.
 
 use cluster_core::change::command::{COMMAND_VERSION, Stamp};
 use cluster_core::change::{Command, apply};
@@ -9,7 +9,7 @@ use cluster_core::model::ClusterState;
 
 /// Commands of format 1 as version 0.1.0 wrote them; `tests/compatibility` has a fixture for every variant.
 const COMMANDS: &str = include_str!("stored/commands-1.jsonl");
-/// Where that story ended, as 0.1.0 wrote it into a snapshot.
+/// The state after those commands, as 0.1.0 wrote it into a snapshot.
 const STATE: &str = include_str!("stored/state-1.json");
 
 fn stored() -> impl Iterator<Item = (&'static str, Stamp)> {
@@ -22,13 +22,13 @@ fn stored() -> impl Iterator<Item = (&'static str, Stamp)> {
 #[test]
 fn stored_commands_are_read_and_written_as_they_were() {
     for (line, stamp) in stored() {
-        let written = serde_json::to_string(&stamp).expect("a command is JSON");
+        let written = serde_json::to_string(&stamp).expect("the command serializes");
         assert_eq!(written, line);
     }
 }
 
-/// A member that replays an old log, and one that loads an old snapshot, agree with one that was
-/// there. No daemon of 0.1.0 changed a rule within an epoch.
+/// Replaying an old log and loading an old snapshot yield the same state. Version 0.1.0 never
+/// changed a sync quorum within an epoch.
 #[test]
 fn stored_commands_lead_where_they_led() {
     let mut state = ClusterState::default();
@@ -41,15 +41,15 @@ fn stored_commands_lead_where_they_led() {
         }
         apply(&mut state, index, &stamp).unwrap_or_else(|error| panic!("{line}: {error}"));
     }
-    let loaded: ClusterState = serde_json::from_str(STATE).expect("a state of 0.1.0");
+    let loaded: ClusterState = serde_json::from_str(STATE).expect("the 0.1.0 state deserializes");
     assert_eq!(state, loaded);
-    let written = serde_json::to_string(&state).expect("a state is JSON");
+    let written = serde_json::to_string(&state).expect("the state serializes");
     assert_eq!(written, STATE.trim_end());
 }
 
 #[test]
 fn a_command_with_an_unknown_word_is_refused() {
-    let (line, stamp) = stored().next().expect("there are some");
+    let (line, stamp) = stored().next().expect("the fixture is not empty");
     assert_eq!(stamp.version, COMMAND_VERSION);
     let strange = line.replacen("\"command\"", "\"reason_why\":1,\"command\"", 1);
     assert!(

@@ -1,6 +1,11 @@
-//! Source: hazards 7, S5: everything acknowledged is contained in the line of every later activated
-//! primary; S8: whoever is counted for X has it, in this very life; S9: live rules are never empty and
-//! shrink by Activate only (nobody withdraws here); S12: what is set on a server is a live rule.
+//! Durability properties.
+//!
+//! - S5: every later activated primary has all acknowledged WAL.
+//! - S6: so does the member that receives a grant.
+//! - S8: a standby counted for an activation has flushed that LSN in its current incarnation.
+//! - S9: the live sync quorums are never empty and shrink only by `Activate` (the simulation never
+//!   withdraws one).
+//! - S12: a primary sets only a live sync quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -14,8 +19,9 @@ use cluster_core::model::{
 use crate::world::World;
 
 impl World {
-    /// Another generation begins: what was told in the one before is safe in what is kept aside, and what was told up
-    /// to the chosen moment in the new one. Undone, all of it must be there again.
+    /// Handles a new generation. After a restore, only the WAL up to the recovery target is
+    /// required, and the rest is safe in the pre-restore data directories. After an undo, all of it
+    /// is required again.
     pub fn note_generation(&mut self) {
         let newest = Rc::clone(self.truth.newest());
         let (Some(restore), Some(trunk)) = (&newest.restore, &newest.trunk) else {
@@ -23,31 +29,31 @@ impl World {
         };
         match &restore.stage {
             RestoreStage::Turned { copy, .. } => {
-                let told = std::mem::take(&mut self.watch.told);
-                self.watch.told_before.push((trunk.after, told));
-                let place = (copy.timeline, copy.end);
-                self.watch.told.insert(trunk.after, place);
+                let acknowledged = std::mem::take(&mut self.watch.told);
+                self.watch.told_before.push((trunk.after, acknowledged));
+                let position = (copy.timeline, copy.end);
+                self.watch.told.insert(trunk.after, position);
             }
             _ => {
-                if let Some((last, told)) = self.watch.told_before.pop() {
-                    self.watch.told = told;
+                if let Some((last, acknowledged)) = self.watch.told_before.pop() {
+                    self.watch.told = acknowledged;
                     self.watch.undone.push((last, trunk.after));
                 }
             }
         }
     }
 
-    /// Somebody was told that his commit is safe.
+    /// Records that commits up to `upto` were acknowledged to clients.
     pub fn told(&mut self, epoch: Epoch, timeline: TimelineId, upto: Lsn) {
         let mut undone = self.watch.undone.iter();
         if undone.any(|(after, last)| *after < epoch && epoch <= *last) {
             return;
         }
-        // A zombie of the generation before.
-        if let Some((last, told)) = self.watch.told_before.last_mut()
+        // A stale primary of the previous generation.
+        if let Some((last, acknowledged)) = self.watch.told_before.last_mut()
             && epoch <= *last
         {
-            let known = told.entry(epoch).or_insert((timeline, upto));
+            let known = acknowledged.entry(epoch).or_insert((timeline, upto));
             known.1 = known.1.max(upto);
             return;
         }
@@ -57,16 +63,16 @@ impl World {
         if has_grown {
             self.watch.acknowledgements += 1;
         }
-        // A zombie may still acknowledge what the newer primary has already.
+        // A stale primary may still acknowledge WAL that the newer primary already has.
         let newest = self.watch.primaries.last().copied();
         if let Some((newer, node)) = newest.filter(|(newer, _)| has_grown && *newer > epoch) {
             self.coverage
-                .count("world", "acknowledged beside a newer primary");
+                .count("world", "acknowledged by a stale primary");
             self.check_has("S5", newer, node, epoch);
         }
     }
 
-    /// A later primary is activated: it has all that was acknowledged before.
+    /// S5: a newly activated primary has all WAL acknowledged in earlier epochs.
     pub fn check_told(&mut self, activated: Epoch, node: usize) {
         let epochs: Vec<Epoch> = self.watch.told.keys().copied().collect();
         for epoch in epochs.into_iter().filter(|epoch| *epoch < activated) {
@@ -74,7 +80,7 @@ impl World {
         }
     }
 
-    /// S6: the granted one has all that anybody was told; judged by what really was.
+    /// S6: the grantee's actual data contains all WAL acknowledged in earlier epochs.
     pub fn check_granted(&mut self, granted: Epoch, node: usize) {
         let epochs: Vec<Epoch> = self.watch.told.keys().copied().collect();
         for epoch in epochs.into_iter().filter(|epoch| *epoch < granted) {
@@ -94,19 +100,20 @@ impl World {
         let Some(data) = &host.postgres.data else {
             return;
         };
-        let place = data.line.iter().position(|(known, _)| *known == timeline);
-        let left = place.map(|place| data.line.get(place + 1).map_or(data.end, |next| next.1));
+        let index = data.line.iter().position(|(known, _)| *known == timeline);
+        let left = index.map(|index| data.line.get(index + 1).map_or(data.end, |next| next.1));
         if left.is_none_or(|left| left < upto) {
             let text = format!(
-                "{property}: {} is primary of epoch {activated} and lacks what epoch {epoch} \
-                 acknowledged up to {upto} of timeline {timeline} (it left at {left:?})",
+                "{property}: {} is primary of epoch {activated} but lacks WAL acknowledged \
+                 in epoch {epoch} up to {upto} on timeline {timeline} (it left the timeline \
+                 at {left:?})",
                 host.name
             );
             self.violated(&text);
         }
     }
 
-    /// S8: the members an Activate rests on have flushed the position.
+    /// S8: the members that an `Activate` counts have flushed its LSN.
     pub fn check_confirmed(
         &mut self,
         epoch: Epoch,
@@ -115,19 +122,20 @@ impl World {
     ) {
         let ledger = &self.truth.newest().ledger;
         let timeline = ledger.of_epoch(epoch).map(|entry| entry.timeline);
-        for (name, life) in by {
+        for (name, incarnation) in by {
             let Some(node) = self.index_of(name) else {
                 continue;
             };
             let host = &self.nodes[node];
-            let is_same = host.durable.incarnation == Some(*life);
+            let is_same = host.durable.incarnation == Some(*incarnation);
             let Some(data) = host.postgres.data.as_ref().filter(|_| is_same) else {
                 continue;
             };
-            let has_it = data.line.iter().any(|(known, _)| Some(*known) == timeline);
-            if !has_it || data.end < at {
+            let has_timeline = data.line.iter().any(|(known, _)| Some(*known) == timeline);
+            if !has_timeline || data.end < at {
                 let text = format!(
-                    "S8: {name} is counted for {at} in epoch {epoch} and ends at {} on {:?}",
+                    "S8: {name} is counted for {at} in epoch {epoch} but its WAL ends at {} \
+                     on {:?}",
                     data.end, data.line
                 );
                 self.violated(&text);
@@ -135,34 +143,35 @@ impl World {
         }
     }
 
-    /// `strict`: somebody was told, and so many standbys had it when that was so.
+    /// In `strict` mode, at least `k_min` standbys have flushed every acknowledged commit.
     pub fn check_least(&mut self, node: usize) {
         let Some(commits) = &self.nodes[node].postgres.commits else {
             return;
         };
-        let least = |rule: &Rule| self.watch.least.get(&rule.id).copied().unwrap_or_default();
-        let least = commits
+        let required = |rule: &Rule| self.watch.least.get(&rule.id).copied().unwrap_or_default();
+        let required = commits
             .evaluated
             .iter()
-            .map(least)
+            .map(required)
             .min()
             .unwrap_or_default();
-        if least == 0 {
+        if required == 0 {
             return;
         }
         let upto = commits.acknowledged;
-        let have = commits.senders.values().filter(|it| it.flushed >= upto);
-        let have: BTreeSet<usize> = have.map(|it| it.node).collect();
-        if (have.len() as u64) < u64::from(least) {
+        let have = commits.senders.values().filter(|sender| sender.flushed >= upto);
+        let have: BTreeSet<usize> = have.map(|sender| sender.node).collect();
+        if (have.len() as u64) < u64::from(required) {
             let text = format!(
-                "k_min: {} acknowledges up to {upto}, confirmed by {have:?}, {least} must",
+                "k_min: {} acknowledged up to {upto}, flushed by {have:?}, but {required} are \
+                 required",
                 self.names[node]
             );
             self.violated(&text);
         }
     }
 
-    /// S9: between two truths.
+    /// S9: compares the live sync quorums before and after `command`.
     pub fn check_live(&mut self, before: &ClusterState, command: &Command) {
         let after = &self.truth.newest().live_rules;
         let is_lost = |rule: &&Rule| !after.contains(rule);
@@ -173,16 +182,18 @@ impl World {
                 Command::Activate { .. } | Command::TurnGeneration { .. }
             )
         {
-            self.violated(&format!("S9: {lost} is forgotten by {command:?}"));
+            self.violated(&format!("S9: {command:?} dropped the live sync quorum {lost}"));
         }
     }
 
-    /// S12: a server is given a rule. A primary whose clock cannot be trusted may not know that its
-    /// epoch is over: then every rule of it was blocked by the seals of the next Grant.
+    /// S12: the sync quorum being set on a server is live.
+    ///
+    /// A primary with a faulty clock may not know that its epoch has ended. That is safe, because
+    /// the seals of the next grant blocked all of its sync quorums.
     pub fn check_set(&mut self, node: usize, rule: RuleId, epoch: Epoch) {
         if self.kind.jumps && epoch < self.truth.newest().epoch() {
             self.coverage
-                .count("world", "rule set in an epoch that is over");
+                .count("world", "sync quorum set in an ended epoch");
             return;
         }
         let newest = self.truth.newest();
@@ -190,20 +201,21 @@ impl World {
             && let Root::Undone { epoch: last, .. } = trunk.root
             && (last.next()..=trunk.after).contains(&epoch)
         {
-            // Whatever is acknowledged there is given up.
+            // The undo discards everything acknowledged in that generation.
             return;
         }
-        let kept = match newest.restore.as_ref().map(|it| &it.stage) {
-            // Put away, and in force again when the restore is undone: a primary that has not heard of it yet.
+        let kept = match newest.restore.as_ref().map(|restore| &restore.stage) {
+            // The pre-restore sync quorums become live again on undo. A primary that has not yet
+            // seen the restore may still set one.
             Some(RestoreStage::Turned { before, .. } | RestoreStage::Undoing(before)) => {
                 before.live_rules.as_slice()
             }
             _ => &[],
         };
         let mut live = newest.live_rules.iter().chain(kept);
-        if !live.any(|it| it.id == rule) {
+        if !live.any(|quorum| quorum.id == rule) {
             let text = format!(
-                "S12: {} sets rule {rule}, which is not live",
+                "S12: {} sets sync quorum {rule}, which is not live",
                 self.names[node]
             );
             self.violated(&text);

@@ -1,4 +1,10 @@
-//! Source: hazards 7, L1 L2 L3 L4 L6: after the faults stop everything heals, and stays so.
+//! Liveness: once the faults end, the cluster recovers and stays healthy.
+//!
+//! - L1: there is an open primary.
+//! - L2: every standby streams.
+//! - L3, L6: every operation and request ends.
+//! - L4: a healthy cluster keeps its primary.
+//! - L5: commits are acknowledged by the configured number of standbys.
 
 use cluster_core::change::Command;
 use cluster_core::model::{Epoch, MemberKind, RequestKind, RestoreStage};
@@ -7,37 +13,37 @@ use crate::network::SECOND;
 use crate::postgres::Process;
 use crate::world::World;
 
-/// After the last fault is cured: one unresponsive server (10 s) or one step of a request (30 s),
-/// elections, one failover, one clone.
+/// Recovery deadline after the last fault. It covers one unresponsive server (10 s) or one request
+/// step (30 s), elections, one failover and one clone.
 pub const BOUND: u64 = 75 * SECOND;
 
-/// How long an operator watches a cluster that waits for a decision about a loss.
+/// How long the operator waits before forcing a failover that accepts data loss.
 const PATIENCE: u64 = 20 * SECOND;
 
 impl World {
-    /// What is not well; empty when the cluster is healthy.
+    /// Returns the cluster's problems. Empty if it is healthy.
     pub fn unwell(&self) -> Vec<String> {
-        let mut unwell = Vec::new();
+        let mut problems = Vec::new();
         let Some(primary) = self.open_primary() else {
             return vec!["L1: no open primary".to_owned()];
         };
-        let truth = self.truth.newest();
-        let epoch = truth.epoch();
-        if truth.granted().is_none_or(|reign| !reign.is_activated) {
-            unwell.push("L1: the reign is not activated".to_owned());
+        let state = self.truth.newest();
+        let epoch = state.epoch();
+        if state.granted().is_none_or(|reign| !reign.is_activated) {
+            problems.push("L1: the epoch is not activated".to_owned());
         }
         if self.is_sync() {
-            let newest = truth.live_rules.last();
-            let able = truth
+            let newest = state.live_rules.last();
+            let able = state
                 .databases()
-                .filter(|(name, _)| **name != self.names[primary] && truth.sync_priority(name) > 0);
-            let wanted = truth.settings.wanted_k().min(able.count() as u32);
+                .filter(|(name, _)| **name != self.names[primary] && state.sync_priority(name) > 0);
+            let wanted = state.settings.wanted_k().min(able.count() as u32);
             if newest.is_none_or(|rule| rule.k < wanted) {
-                unwell.push(format!("L5: {wanted} could confirm commits: {newest:?}"));
-            } else if truth.live_rules.len() > 1 {
-                unwell.push(format!("L5: a rule is not activated: {newest:?}"));
+                problems.push(format!("L5: {wanted} standbys could be synchronous: {newest:?}"));
+            } else if state.live_rules.len() > 1 {
+                problems.push(format!("L5: a sync quorum is not activated: {newest:?}"));
             } else if self.commits_wait(primary) {
-                unwell.push(format!("L5: commits wait: {newest:?}"));
+                problems.push(format!("L5: commits are blocked: {newest:?}"));
             }
         }
         for node in 0..self.nodes.len() {
@@ -52,38 +58,38 @@ impl World {
                 Process::None | Process::Starting { .. } | Process::Writable(_) => false,
             };
             if !streams || host.mind.work.is_some() {
-                unwell.push(format!("L2: {} does not stream", host.name));
+                problems.push(format!("L2: {} does not stream", host.name));
             }
         }
-        for request in truth.open_requests() {
-            unwell.push(format!(
+        for request in state.open_requests() {
+            problems.push(format!(
                 "L3 L6: request {} is open at {:?}",
                 request.id, request.step
             ));
         }
-        if truth.restore.as_ref().is_some_and(|it| it.is_open()) {
-            unwell.push("L3: a restore is not over".to_owned());
+        if state.restore.as_ref().is_some_and(|restore| restore.is_open()) {
+            problems.push("L3: a restore is still open".to_owned());
         }
-        if truth.previous_lease.is_some() {
-            unwell.push("L3: a change of the lease is not settled".to_owned());
+        if state.previous_lease.is_some() {
+            problems.push("L3: a lease change is not settled".to_owned());
         }
-        if !truth.schedules.is_empty() || !truth.maintenance.is_empty() {
-            unwell.push("L3: something is scheduled, or in maintenance".to_owned());
+        if !state.schedules.is_empty() || !state.maintenance.is_empty() {
+            problems.push("L3: a schedule or maintenance is still active".to_owned());
         }
-        if truth.members.len() < self.nodes.len() {
-            unwell.push("L3: a removed member is not added again".to_owned());
+        if state.members.len() < self.nodes.len() {
+            problems.push("L3: a removed member has not been added again".to_owned());
         }
-        if truth
+        if state
             .members
             .values()
             .any(|member| member.joining.is_some())
         {
-            unwell.push("L3: a member is not replaced yet".to_owned());
+            problems.push("L3: a member is still joining".to_owned());
         }
-        unwell
+        problems
     }
 
-    /// An operator asks again when the first time nobody heard.
+    /// Requests the replacement of wiped members again, in case the first request was lost.
     fn replace_the_wiped(&mut self) {
         for node in 0..self.nodes.len() {
             let member = self.names[node].clone();
@@ -108,23 +114,23 @@ impl World {
         }
     }
 
-    /// Nobody may be promoted without a loss that is too large: an operator has to accept it.
+    /// Forces a failover, as an operator would, if every candidate exceeds the allowed data loss.
     fn accept_loss(&mut self) {
         let Some(leader) = self.ready_leader() else {
             return;
         };
-        let truth = self.truth.newest();
-        let is_open = truth.moving_request().is_some() || truth.granted().is_some();
-        // What somebody had before a restore may be gone with his disk when that is undone.
-        let is_back = truth.restore.as_ref().map(|it| &it.stage) == Some(&RestoreStage::Undone);
+        let state = self.truth.newest();
+        let is_open = state.moving_request().is_some() || state.granted().is_some();
+        // After an undone restore, a member's pre-restore data may have been lost with its disk.
+        let is_undone = state.restore.as_ref().map(|restore| &restore.stage) == Some(&RestoreStage::Undone);
         let waits = self.nodes[leader].lead.last_verdict;
-        if is_open || waits != "no-candidate" && !(is_back && waits == "missing-members") {
+        if is_open || waits != "no-candidate" && !(is_undone && waits == "missing-members") {
             return;
         }
         let best = self.nodes[leader].lead.reports.values().filter_map(|seen| {
             let seal = seen.report.seal.as_ref()?;
             Some((
-                truth.ledger.position(seal.timeline, seal.end)?,
+                state.ledger.position(seal.timeline, seal.end)?,
                 seal.member.clone(),
             ))
         });
@@ -139,24 +145,24 @@ impl World {
         });
     }
 
-    /// Runs until the cluster is well for the first time.
+    /// Runs until the cluster first becomes healthy.
     pub fn must_become_well(&mut self) {
         let end = self.now + BOUND;
         while self.now < end && self.violations.is_empty() && !self.unwell().is_empty() {
             self.run_until(self.now + SECOND / 8);
         }
         if self.now >= end {
-            let text = format!("L1: it never began: {}", self.unwell().join("; "));
+            let text = format!("L1: the cluster never became healthy: {}", self.unwell().join("; "));
             self.violated(&text);
         }
     }
 
-    /// Runs until the cluster is well; a violation when it is not within the bound, or when it
-    /// does not stay well.
+    /// Runs until the cluster is healthy. Records a violation if it misses the deadline or does not
+    /// stay healthy.
     pub fn must_heal(&mut self) {
         let end = self.now + BOUND;
-        let patience = self.now + PATIENCE;
-        let (mut well_in, mut well_since) = (Epoch::NONE, self.now);
+        let force_after = self.now + PATIENCE;
+        let (mut healthy_epoch, mut healthy_since) = (Epoch::NONE, self.now);
         while self.now < end && self.violations.is_empty() {
             if self.truth.newest().pause.is_some() {
                 self.operator(Command::Resume {
@@ -167,27 +173,28 @@ impl World {
             self.settle_settings();
             self.end_chores();
             self.end_restore();
-            if self.now > patience {
+            if self.now > force_after {
                 self.accept_loss();
             }
             self.run_until(self.now + SECOND / 4);
-            // Well for a while under one primary: what was under way has come to its end.
+            // Require two seconds of health in one epoch, so that operations in progress have
+            // ended.
             let epoch = self.truth.newest().epoch();
-            if !self.unwell().is_empty() || epoch != well_in {
-                well_in = epoch;
-                well_since = self.now;
+            if !self.unwell().is_empty() || epoch != healthy_epoch {
+                healthy_epoch = epoch;
+                healthy_since = self.now;
             }
-            if self.now - well_since >= 2 * SECOND {
+            if self.now - healthy_since >= 2 * SECOND {
                 break;
             }
         }
-        let unwell = self.unwell();
-        if !unwell.is_empty() && self.violations.is_empty() {
-            let lives: Vec<_> = self.nodes.iter().map(|it| it.durable.incarnation).collect();
+        let problems = self.unwell();
+        if !problems.is_empty() && self.violations.is_empty() {
+            let incarnations: Vec<_> = self.nodes.iter().map(|node| node.durable.incarnation).collect();
             let text = format!(
-                "not healed within {} s: {}; {:?}, lives {lives:?}",
+                "not healthy within {} s: {}; {:?}, incarnations {incarnations:?}",
                 BOUND / SECOND,
-                unwell.join("; "),
+                problems.join("; "),
                 self.truth.newest().live_rules
             );
             self.violated(&text);
@@ -196,7 +203,7 @@ impl World {
         let epoch = self.truth.newest().epoch();
         self.run_until(self.now + 4 * SECOND);
         if self.violations.is_empty() && self.truth.newest().epoch() != epoch {
-            self.violated("L4: a healthy cluster changed its primary by itself");
+            self.violated("L4: a healthy cluster changed its primary");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The properties, one file each; all of hazards section 7 that the core can be held to here.
+//! The properties that the simulation checks. Each violation begins with a property code (`S` for
+//! safety, `L` for liveness), which the module that checks it explains.
 
 pub mod acknowledged;
 pub mod liveness;
@@ -16,33 +17,33 @@ use cluster_core::model::{Epoch, Incarnation, Lsn, RequestId, RuleId, TimelineId
 /// Where each epoch's acknowledged WAL ends.
 pub type Ends = BTreeMap<Epoch, (TimelineId, Lsn)>;
 
-/// What the checks remember of a run.
+/// The history of a run, as needed by the checks.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
-    /// The highest target each incarnation reported a seal for, and where it stood.
+    /// The highest target epoch for which each incarnation reported a seal.
     pub sealed: BTreeMap<(usize, Incarnation), Epoch>,
     /// Epochs in which PostgreSQL left recovery.
     pub promoted: BTreeSet<Epoch>,
-    /// Epochs that were given back, and by whom.
+    /// Released epochs and the node that released each.
     pub released: BTreeMap<Epoch, usize>,
-    /// Requests that were accepted.
+    /// Accepted requests.
     pub accepted: BTreeSet<RequestId>,
     /// Primaries that were activated, oldest first.
     pub primaries: Vec<(Epoch, usize)>,
-    /// What each epoch acknowledged: the end on its timeline.
+    /// The end of the acknowledged WAL of each epoch.
     pub told: Ends,
-    /// The same of the generations before the newest one, the newest last; each with its last epoch.
+    /// The acknowledged WAL of earlier generations, oldest first, each with its last epoch.
     pub told_before: Vec<(Epoch, Ends)>,
-    /// Epochs of generations that were undone: behind the first, up to the second.
+    /// Epoch ranges of undone generations: start exclusive, end inclusive.
     pub undone: Vec<(Epoch, Epoch)>,
-    /// Epochs that were granted by force, or where nobody was promised anything.
+    /// Epochs granted by a forced failover or in `async` mode.
     pub accepted_loss: BTreeSet<Epoch>,
-    /// In `strict`: the fewest that had to confirm when a rule was made.
+    /// In `strict` mode, the value of `k_min` when each sync quorum was proposed.
     pub least: BTreeMap<RuleId, u32>,
     /// The leader that revoked the newest epoch.
     pub revoked_by: Option<LeaderVote>,
     pub faults: u32,
-    /// How often the acknowledged end of an epoch grew.
+    /// How many times the acknowledged LSN of an epoch advanced.
     pub acknowledgements: u64,
     pub jumps: u32,
 }

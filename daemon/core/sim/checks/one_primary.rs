@@ -1,10 +1,12 @@
-//! Source: hazards 7, S3 and S16, in the stronger form of model-lease 2: out of recovery only on
-//! the member that holds the newest committed reign.
+//! No split-brain.
+//!
+//! - S3: only the holder of the newest committed epoch is out of recovery.
+//! - S16: at most one member passes the primary health check.
 
 use crate::world::World;
 
 impl World {
-    /// After every event.
+    /// Runs after every event.
     pub fn check_safety(&mut self) {
         let mut writable = 0_u32;
         let mut open = 0;
@@ -15,8 +17,8 @@ impl World {
             };
             writable |= 1 << node;
             let dead = host.postgres.dies_at.is_some_and(|at| at <= self.now);
-            let is_still = !host.host_up || host.host_frozen || dead;
-            if is_still || host.thawed_until > self.now {
+            let is_halted = !host.host_up || host.host_frozen || dead;
+            if is_halted || host.thawed_until > self.now {
                 continue;
             }
             open += u32::from(process.is_open);
@@ -28,7 +30,7 @@ impl World {
                     .as_ref()
                     .map(|reign| &reign.holder);
                 let text = format!(
-                    "S3: {} is out of recovery, the holder is {holder:?}",
+                    "S3: {} is out of recovery, but the epoch holder is {holder:?}",
                     host.name
                 );
                 self.violated(&text);
@@ -41,21 +43,21 @@ impl World {
             }
             return;
         }
-        // One that is alone cannot be one of two.
+        // Skip the costlier check unless two servers are out of recovery.
         if writable.count_ones() > 1
             && (0..self.nodes.len())
                 .filter(|node| writable & (1 << node) != 0 && self.may_serve(*node))
                 .count()
                 > 1
         {
-            self.violated("S3 S16: two members may serve as primary");
+            self.violated("S3 S16: two members pass the primary health check");
         }
         if open > 1 {
-            self.violated("S3: two PostgreSQLs let clients write");
+            self.violated("S3: two servers accept writes");
         }
     }
 
-    /// What the health check of a member that is out of recovery would answer on a primary path.
+    /// Whether a member that is out of recovery would pass the primary health check.
     fn may_serve(&self, node: usize) -> bool {
         if !self.answers(node) {
             return false;
@@ -71,7 +73,7 @@ impl World {
                 .may_serve(reign.epoch, self.local(node), &state.settings.times())
     }
 
-    /// A client writes here now.
+    /// S10: a client writes only after activation.
     pub fn check_write(&mut self, node: usize) {
         let timeline = self.nodes[node]
             .postgres

@@ -1,4 +1,4 @@
-//! Source: hazards 7, S15: a pause stops exactly what it says.
+//! S15: a paused cluster changes its primary only on request.
 
 use cluster_core::change::Command;
 use cluster_core::decide::pause::resumable_primary;
@@ -9,7 +9,7 @@ use cluster_core::model::{ClusterState, RequestKind};
 use crate::world::World;
 
 impl World {
-    /// A leader has just judged `state`.
+    /// Checks the verdict that a leader has just reached on `state`.
     pub fn check_paused(&mut self, state: &ClusterState, decided: &RuleVerdict) {
         if state.pause.is_none() {
             return;
@@ -22,19 +22,19 @@ impl World {
             .requests
             .values()
             .any(|request| request.is_open() && is_moving(&request.step));
-        // Taken back after the primary was: it gets a successor all the same.
+        // A request cancelled after the epoch ended still needs a new primary.
         let was_asked = state.granted().is_none()
             && state.reign.as_ref().is_some_and(|reign| {
-                let because = reign.ended_because.as_deref().unwrap_or_default();
-                RequestKind::MOVING_VERBS.contains(&because)
+                let cause = reign.ended_because.as_deref().unwrap_or_default();
+                RequestKind::MOVING_VERBS.contains(&cause)
             });
-        let is_restored = state.restore.as_ref().is_some_and(|it| it.wants_to_turn());
+        let is_restored = state.restore.as_ref().is_some_and(|restore| restore.wants_to_turn());
         let is_asked = is_open || was_asked || is_restored;
         let is_move = matches!(**command, Command::Grant(_) | Command::Revoke { .. });
         let resumes = matches!(&**command, Command::Grant(grant)
             if resumable_primary(state) == Some(&grant.member));
         if is_move && !is_asked && !resumes {
-            self.violated("S15: the primary is moved in a paused cluster, nobody asked for it");
+            self.violated("S15: the primary of a paused cluster is changed without a request");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Source: hazards 7, S7 as model-durability H4 words it: after an incarnation's seal report for
-//! epoch e its flush report for any epoch below e never grows; and a seal tells the true end.
+//! S7: a seal reports the actual end of WAL, and an incarnation that has sealed for an epoch
+//! receives no more WAL of earlier epochs.
 
 use cluster_core::model::Epoch;
 use cluster_core::model::member::SealReport;
@@ -8,24 +8,24 @@ use crate::mistakes::Mutant;
 use crate::world::World;
 
 impl World {
-    /// A seal is reported.
+    /// Checks a reported seal against the member's actual data.
     pub fn check_seal(&mut self, node: usize, seal: &SealReport) {
         let host = &self.nodes[node];
-        let mut broken = Vec::new();
+        let mut violations = Vec::new();
         match &host.postgres.data {
             Some(data) if (data.timeline(), data.end) == (seal.timeline, seal.end) => {}
-            Some(data) => broken.push(format!(
-                "S7: {} reports its end of WAL at {}/{}, it is at {}/{}",
+            Some(data) => violations.push(format!(
+                "S7: {} reports its end of WAL at {}/{}, but it is at {}/{}",
                 host.name,
                 seal.timeline,
                 seal.end,
                 data.timeline(),
                 data.end
             )),
-            None => broken.push(format!("S7: {} seals without data", host.name)),
+            None => violations.push(format!("S7: {} seals without data", host.name)),
         }
         if host.durable.min_epoch < seal.target {
-            broken.push(format!("S7: {} seals without a durable promise", host.name));
+            violations.push(format!("S7: {} seals without a durable promise", host.name));
         }
         let known = self
             .watch
@@ -33,20 +33,20 @@ impl World {
             .entry((node, seal.incarnation))
             .or_default();
         *known = (*known).max(seal.target);
-        broken.iter().for_each(|text| self.violated(text));
+        violations.iter().for_each(|text| self.violated(text));
     }
 
-    /// Its end of WAL grew by what it received in `epoch`.
+    /// Checks a member that has just received WAL in `epoch`.
     pub fn check_received(&mut self, node: usize, epoch: Epoch) {
-        // Its seals wait for the end of the lease instead.
-        let is_meant = self.mutant == Mutant::SealsTrustTheLease;
-        let Some(life) = self.nodes[node].durable.incarnation.filter(|_| !is_meant) else {
+        // This mutant deliberately keeps receiving and relies on the lease instead.
+        let is_intended = self.mutant == Mutant::SealsTrustTheLease;
+        let Some(incarnation) = self.nodes[node].durable.incarnation.filter(|_| !is_intended) else {
             return;
         };
         let sealed = self
             .watch
             .sealed
-            .get(&(node, life))
+            .get(&(node, incarnation))
             .copied()
             .unwrap_or_default();
         if epoch < sealed {

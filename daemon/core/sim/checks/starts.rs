@@ -1,4 +1,8 @@
-//! Source: hazards 7, S2, S10 and S11: how a PostgreSQL starts, is promoted, is opened, is copied.
+//! Properties of server starts, promotions and copies.
+//!
+//! - S2: each timeline is opened once, by its grantee, at the granted LSN.
+//! - S10: a server starts in recovery and admits clients only after activation.
+//! - S11: the source of a rewind or clone is an activated primary.
 
 use cluster_core::model::settings::Mode;
 use cluster_core::model::{Epoch, TimelineId};
@@ -7,7 +11,7 @@ use crate::postgres::Process;
 use crate::world::World;
 
 impl World {
-    /// PostgreSQL is about to start here.
+    /// Runs before PostgreSQL starts.
     pub fn check_start(&mut self, node: usize) {
         let host = &self.nodes[node];
         let has_signal = host
@@ -17,14 +21,14 @@ impl World {
             .is_some_and(|data| data.has_signal);
         let has_marker = host.durable.marker.is_some();
         if !has_signal {
-            self.violated("S10: a start without standby.signal");
+            self.violated("S10: started without standby.signal");
         }
         if has_marker {
-            self.violated("S10: a start with the marker of an interrupted step");
+            self.violated("S10: started despite the marker of an interrupted step");
         }
     }
 
-    /// PostgreSQL has just left recovery on `timeline`.
+    /// Runs after PostgreSQL has left recovery on `timeline`.
     pub fn check_promotion(&mut self, node: usize, timeline: TimelineId) {
         let host = &self.nodes[node];
         let ledger = &self.truth.newest().ledger;
@@ -35,36 +39,36 @@ impl World {
             .map(|data| data.line.clone())
             .unwrap_or_default();
         let Some(entry) = ledger.entry(timeline).cloned() else {
-            self.violated("S2: a timeline nobody gave");
+            self.violated("S2: promoted on a timeline that was never granted");
             return;
         };
-        let mut broken = Vec::new();
+        let mut violations = Vec::new();
         if entry.member != host.name || Some(entry.incarnation) != host.durable.incarnation {
-            broken.push(format!(
-                "S2: timeline {timeline} was given to {}",
+            violations.push(format!(
+                "S2: timeline {timeline} was granted to {}",
                 entry.member
             ));
         }
         if host.durable.min_epoch > entry.epoch {
-            broken.push(format!(
-                "S7: promoted in epoch {} against a promise",
+            violations.push(format!(
+                "S7: promoted in epoch {} after promising a later one",
                 entry.epoch
             ));
         }
         if host.durable.used < entry.epoch {
-            broken.push(format!(
-                "S2: epoch {} is promoted and not used durably",
+            violations.push(format!(
+                "S2: promoted in epoch {} without durably marking it used",
                 entry.epoch
             ));
         }
         let parent = line.len().checked_sub(2).map(|at| line[at].0);
-        // Lower values that it recorded under this Grant lie behind the start, and nothing else does.
+        // Only the records of lowered parameters may follow the granted LSN.
         let recorded = host.postgres.data.as_ref().and_then(|data| data.recorded);
         let recorded = recorded.filter(|(from, _)| *from == entry.start);
         let begin = recorded.map_or(entry.start, |(_, to)| to);
         if parent != Some(entry.parent) || line.last() != Some(&(timeline, begin)) {
-            broken.push(format!(
-                "S2: timeline {timeline} begins elsewhere than its Grant says"
+            violations.push(format!(
+                "S2: timeline {timeline} does not begin at the granted LSN"
             ));
         }
         if !self.watch.promoted.insert(entry.epoch)
@@ -74,12 +78,12 @@ impl World {
                 .insert(timeline, (node, line))
                 .is_some()
         {
-            broken.push(format!("S2: timeline {timeline} is opened twice"));
+            violations.push(format!("S2: timeline {timeline} is opened twice"));
         }
-        broken.iter().for_each(|text| self.violated(text));
+        violations.iter().for_each(|text| self.violated(text));
     }
 
-    /// Clients are let in.
+    /// Runs when a primary admits clients.
     pub fn check_open(&mut self, node: usize, epoch: Epoch) {
         if !self.activated.contains(&epoch) {
             let text = format!(
@@ -94,23 +98,23 @@ impl World {
         self.kind.mode == Mode::Strict || self.changes
     }
 
-    /// A rewind or clone begins.
-    pub fn check_source(&mut self, node: usize, from: usize, epoch: Epoch, what: &str) {
-        // In `strict` a primary may wait for nobody but this copy.
+    /// Runs when a rewind or clone begins.
+    pub fn check_source(&mut self, node: usize, from: usize, epoch: Epoch, operation: &str) {
+        // In `strict` mode, activation may depend on this copy becoming a standby.
         let may_be_needed = self.may_be_strict();
         if !(self.activated.contains(&epoch) || may_be_needed) || from == node {
-            let text = format!("S11: a {what} from {} before activation", self.names[from]);
+            let text = format!("S11: a {operation} from {} before activation", self.names[from]);
             self.violated(&text);
         }
-        if what == "rewind" {
+        if operation == "rewind" {
             let has_data = self.nodes[node].postgres.data.is_some();
             if !has_data || !matches!(self.nodes[node].postgres.process, Process::None) {
-                self.violated("S11: a rewind of something that is not a stopped PostgreSQL");
+                self.violated("S11: the rewind target is not a stopped server");
             }
         }
     }
 
-    /// A rewind or clone was copied from here.
+    /// Runs when a rewind or clone has copied the data of `from`.
     pub fn check_copied(&mut self, node: usize, from: usize) {
         let _ = node;
         let timeline = self.nodes[from]

@@ -1,6 +1,8 @@
-//! Source: hazards 7, S4: a Grant to another member is committed only when the old holder has
-//! released or no lease is live anywhere, judged by real time. Also S6's part that needs no k: the
-//! granted position is the best sealed one, or the loss is recorded (S15).
+//! Checks on committed commands, mainly grants.
+//!
+//! - S4: another member is granted only after the old holder has released its epoch or every lease
+//!   has expired in real time.
+//! - S6, S15: the granted LSN is the best sealed one, or the data loss is recorded.
 
 use std::rc::Rc;
 
@@ -14,13 +16,13 @@ use crate::names;
 use crate::world::World;
 
 impl World {
-    /// An entry was committed.
-    pub fn committed_one(&mut self, place: u32) {
+    /// Runs after an entry is committed.
+    pub fn committed_one(&mut self, entry_id: u32) {
         let count = self.truth.states.len();
         let before = Rc::clone(&self.truth.states[count - 2]);
         let is_done = self.truth.outcomes.last().is_some_and(Result::is_ok);
-        let stamp = Rc::clone(&self.truth.arena[place as usize].stamp);
-        let vote = self.truth.arena[place as usize].vote;
+        let stamp = Rc::clone(&self.truth.arena[entry_id as usize].stamp);
+        let vote = self.truth.arena[entry_id as usize].vote;
         let name = names::command(&stamp.command);
         if !is_done {
             self.coverage.count("rejected", name);
@@ -32,20 +34,20 @@ impl World {
         match &stamp.command {
             Command::Grant(grant) => {
                 self.note_hazards(&before, grant);
-                if self.watch.revoked_by.take().is_some_and(|it| it != vote) {
-                    let what = "another leader went on with a failover";
-                    self.coverage.count("world", what);
+                if self.watch.revoked_by.take().is_some_and(|revoker| revoker != vote) {
+                    let event = "leader changed during a failover";
+                    self.coverage.count("world", event);
                 }
                 self.holder = self.index_of(&grant.member);
-                // In `async` nobody was promised anything.
+                // `async` mode guarantees no durability.
                 if grant.loss.is_some() || before.settings.mode == Mode::Async {
                     self.watch.accepted_loss.insert(grant.epoch);
                 }
                 self.note_least(&before, &grant.first_rule);
-                // One that has put back other data since it was sealed refuses the Grant.
-                let is_it =
+                // A member whose data directory has changed since its seal refuses the grant.
+                let has_granted_data =
                     |node: &usize| self.nodes[*node].durable.incarnation == Some(grant.incarnation);
-                if let Some(node) = self.holder.filter(is_it) {
+                if let Some(node) = self.holder.filter(has_granted_data) {
                     self.check_granted(grant.epoch, node);
                 }
                 self.check_grant(&before, grant);
@@ -53,7 +55,7 @@ impl World {
             Command::TurnGeneration { .. } => self.note_generation(),
             Command::Revoke { .. } => self.watch.revoked_by = Some(vote),
             Command::Release { epoch, member, .. } => {
-                // Said twice, it may be committed when somebody else holds the next one already.
+                // A repeated release can commit after the next epoch was granted to another member.
                 let by = self.index_of(member);
                 self.watch.released.extend(by.map(|by| (*epoch, by)));
             }
@@ -80,13 +82,13 @@ impl World {
         }
     }
 
-    /// What a failover had to cope with.
+    /// Counts the hazards that this failover encountered.
     fn note_hazards(&mut self, before: &ClusterState, grant: &Grant) {
         let Some(reign) = &before.reign else { return };
         let of_epoch = before.live_rules.iter();
         if of_epoch.filter(|rule| rule.epoch == reign.epoch).count() > 1 {
             self.coverage
-                .count("world", "granted while a rule was proposed");
+                .count("world", "granted during a sync quorum change");
         }
         let position = |timeline, end| before.ledger.position(timeline, end);
         let own = position(grant.parent, grant.start);
@@ -94,19 +96,19 @@ impl World {
             |seal: &&SealReport| seal.end > grant.start && position(seal.timeline, seal.end) < own;
         if grant.sealed.iter().find(is_dead).is_some() {
             self.coverage
-                .count("world", "a dead branch was the longer one");
+                .count("world", "an abandoned timeline had more WAL");
         }
         let old = self.holder.filter(|old| self.names[*old] != grant.member);
         let left = old.and_then(|old| self.nodes[old].postgres.data.as_ref());
         if before.settings.mode == Mode::Async
-            && left.is_some_and(|it| it.timeline() == reign.timeline && it.end > grant.start)
+            && left.is_some_and(|data| data.timeline() == reign.timeline && data.end > grant.start)
         {
-            let what = "an asynchronous primary took WAL with it";
-            self.coverage.count("world", what);
+            let event = "asynchronous failover lost WAL";
+            self.coverage.count("world", event);
         }
     }
 
-    /// How far the newest reign and the request are now.
+    /// Counts the transitions of the newest epoch and of the command's request.
     fn note_progress(&mut self, before: &ClusterState, command: &Command) {
         let newest = self.truth.newest();
         let (from, to) = (names::stage(before), names::stage(newest));
@@ -122,7 +124,7 @@ impl World {
             self.coverage.passed("reign", from, to);
         }
         match step {
-            // One that has ended is put aside at once.
+            // Ended requests are pruned immediately.
             Some((from, "none")) if from != "none" => {
                 self.coverage.passed("request", from, "ended")
             }
@@ -155,7 +157,7 @@ impl World {
 
     fn check_grant(&mut self, before: &ClusterState, grant: &Grant) {
         self.check_best(before, grant);
-        // Where clocks jump a lease may be live for ever.
+        // With clock jumps, a lease may never expire.
         if self.kind.jumps {
             return;
         }
@@ -168,8 +170,8 @@ impl World {
             if host.name == grant.member || !host.host_up || host.host_frozen {
                 continue;
             }
-            // Whoever gave an epoch back had no process left, of an older one neither: what is left of its
-            // leases is only a number.
+            // A member that released an epoch had no processes left from it or from earlier epochs,
+            // so the remainder of those leases is harmless.
             let released = self.watch.released.iter();
             let newest = released.rev().find(|(_, by)| **by == node);
             let counts = |epoch: Epoch| newest.is_none_or(|(released, _)| epoch > *released);
@@ -182,7 +184,7 @@ impl World {
             let is_live = holder_lives || guard_lives;
             if is_live {
                 let text = format!(
-                    "S4: granted to {} under a lease of {}",
+                    "S4: granted to {} while {} holds a lease",
                     grant.member, host.name
                 );
                 self.violated(&text);
@@ -210,7 +212,7 @@ impl World {
                 .max();
             if position(grant.parent, grant.start) < best_eligible {
                 let text = format!(
-                    "S6 S15: granted below the best sealed position, no loss recorded: {grant:?}"
+                    "S6 S15: granted below the best sealed LSN with no loss recorded: {grant:?}"
                 );
                 self.violated(&text);
             }

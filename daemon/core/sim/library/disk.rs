@@ -1,5 +1,5 @@
-//! What a member keeps of Raft: vote, log, and how far it was applied. It takes no time, survives the daemon,
-//! and is gone when the host comes back with empty disks.
+//! In-memory Raft storage: vote, log and applied index. Writes take no time and survive a daemon
+//! crash, but not a disk wipe.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,7 +19,7 @@ type StoredMembership = openraft::StoredMembership<u64, openraft::EmptyNode>;
 type SnapshotMeta = openraft::SnapshotMeta<u64, openraft::EmptyNode>;
 type Snapshot = openraft::Snapshot<Types>;
 
-/// Clones are the same disk.
+/// A shared handle to one member's storage.
 #[derive(Clone, Default)]
 pub struct Disk(Arc<Mutex<Contents>>);
 
@@ -29,7 +29,7 @@ struct Contents {
     log: BTreeMap<u64, Entry>,
     committed: Option<LogId>,
     applied: Option<LogId>,
-    /// Commands applied, as places in the world's arena.
+    /// The applied commands, as indexes into the world's entry arena.
     places: Vec<(LogId, u32)>,
     memberships: Vec<StoredMembership>,
 }
@@ -39,20 +39,21 @@ impl Disk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The commands applied after so many.
+    /// Returns the commands applied after the first `count`.
     pub fn applied_after(&self, count: usize) -> Vec<u32> {
         let contents = self.contents();
         let new = contents.places.get(count..).unwrap_or_default();
-        new.iter().map(|(_, place)| *place).collect()
+        new.iter().map(|(_, entry_id)| *entry_id).collect()
     }
 
-    /// A start finds so many commands applied; the others are applied again.
+    /// Keeps only the first `count` commands as applied. The rest are applied again after a
+    /// restart.
     pub fn forget_after(&self, count: usize) {
         let mut contents = self.contents();
         contents.places.truncate(count);
         let applied = contents.places.last().map(|(log_id, _)| *log_id);
         contents.applied = applied;
-        contents.memberships.retain(|it| *it.log_id() <= applied);
+        contents.memberships.retain(|membership| *membership.log_id() <= applied);
     }
 }
 
@@ -65,7 +66,7 @@ impl RaftLogReader<Types> for Disk {
         Ok(contents
             .log
             .range(range)
-            .map(|(_, it)| it.clone())
+            .map(|(_, entry)| entry.clone())
             .collect())
     }
 }
@@ -77,7 +78,7 @@ impl RaftLogStorage<Types> for Disk {
         let contents = self.contents();
         Ok(LogState {
             last_purged_log_id: None,
-            last_log_id: contents.log.values().next_back().map(|it| it.log_id),
+            last_log_id: contents.log.values().next_back().map(|entry| entry.log_id),
         })
     }
 
@@ -112,7 +113,7 @@ impl RaftLogStorage<Types> for Disk {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let entries = entries.into_iter().map(|it| (it.log_id.index, it));
+        let entries = entries.into_iter().map(|entry| (entry.log_id.index, entry));
         self.contents().log.extend(entries);
         callback.log_io_completed(Ok(()));
         Ok(())
@@ -124,7 +125,7 @@ impl RaftLogStorage<Types> for Disk {
     }
 
     async fn purge(&mut self, _: LogId) -> Result<(), StorageError<u64>> {
-        Err(never("a log was purged"))
+        Err(never("unexpected log purge"))
     }
 }
 
@@ -150,9 +151,9 @@ impl RaftStateMachine<Types> for Disk {
             contents.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(place) => contents.places.push((entry.log_id, place)),
-                EntryPayload::Membership(it) => {
-                    let stored = StoredMembership::new(Some(entry.log_id), it);
+                EntryPayload::Normal(entry_id) => contents.places.push((entry.log_id, entry_id)),
+                EntryPayload::Membership(membership) => {
+                    let stored = StoredMembership::new(Some(entry.log_id), membership);
                     contents.memberships.push(stored);
                 }
             }
@@ -168,7 +169,7 @@ impl RaftStateMachine<Types> for Disk {
     async fn begin_receiving_snapshot(
         &mut self,
     ) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
-        Err(never("a snapshot was sent"))
+        Err(never("unexpected snapshot transfer"))
     }
 
     async fn install_snapshot(
@@ -176,7 +177,7 @@ impl RaftStateMachine<Types> for Disk {
         _: &SnapshotMeta,
         _: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
-        Err(never("a snapshot was sent"))
+        Err(never("unexpected snapshot transfer"))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError<u64>> {
@@ -186,11 +187,11 @@ impl RaftStateMachine<Types> for Disk {
 
 impl RaftSnapshotBuilder<Types> for Disk {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError<u64>> {
-        Err(never("a snapshot was taken"))
+        Err(never("unexpected snapshot build"))
     }
 }
 
-/// The log is kept whole here, so there are no snapshots.
-fn never(what: &str) -> StorageError<u64> {
-    StorageIOError::write(AnyError::new(&Error::other(what.to_owned()))).into()
+/// Returns the error for a snapshot operation. The simulation never compacts the log.
+fn never(message: &str) -> StorageError<u64> {
+    StorageIOError::write(AnyError::new(&Error::other(message.to_owned()))).into()
 }

@@ -1,4 +1,4 @@
-//! The world takes over what openraft has come to: who leads under which vote, what is committed, who votes.
+//! Copies openraft's state into the world: leader, vote, committed entries and membership.
 
 use cluster_core::change::Command;
 use cluster_core::decide::VoterChange;
@@ -10,15 +10,15 @@ use crate::network::{MS, Micros, Network};
 use crate::world::World;
 
 impl World {
-    /// The group forms, and its first entry is committed.
+    /// Initializes the Raft group and commits its first entry.
     pub fn form_on_openraft(&mut self, seed: u64, form: Command) {
         let count = self.nodes.len();
-        let mut library = Library::new(seed, &self.network, count, self.now);
+        let mut real_raft = Library::new(seed, &self.network, count, self.now);
         for node in 0..count {
-            library.start(node, self.nodes[node].id, &self.home.times(), 0);
+            real_raft.start(node, self.nodes[node].id, &self.home.times(), 0);
         }
-        library.form(self.nodes.iter().map(|it| it.id.0).collect());
-        self.library = Some(library);
+        real_raft.form(self.nodes.iter().map(|node| node.id.0).collect());
+        self.library = Some(real_raft);
         let mut form = Some(form);
         while self.truth.newest().identity.is_none() {
             self.now += MS;
@@ -31,26 +31,26 @@ impl World {
         }
     }
 
-    /// openraft gets its time, and is heard.
+    /// Runs openraft up to the current time and copies its state.
     pub fn follow_openraft(&mut self) {
         let network = self.network_of_daemons();
-        let Some(library) = &mut self.library else {
+        let Some(real_raft) = &mut self.library else {
             return;
         };
-        library.run_until(self.now, &network);
+        real_raft.run_until(self.now, &network);
         for node in 0..self.nodes.len() {
             if !self.answers(node) {
                 continue;
             }
             self.take_committed(node);
-            let library = self.library.as_ref();
-            if let Some(standing) = library.and_then(|it| it.standing(node)) {
-                self.take_standing(node, &standing);
+            let real_raft = self.library.as_ref();
+            if let Some(status) = real_raft.and_then(|raft| raft.standing(node)) {
+                self.take_standing(node, &status);
             }
         }
     }
 
-    /// The same network, without whoever does not answer.
+    /// Returns the network with the links of all unresponsive daemons cut.
     fn network_of_daemons(&self) -> Network {
         let mut network = self.network.clone();
         for node in (0..self.nodes.len()).filter(|node| !self.answers(*node)) {
@@ -62,29 +62,30 @@ impl World {
         network
     }
 
-    /// Whoever applies an entry first says what is committed; everybody else must apply the same.
+    /// The first node to apply an entry defines the committed log. All others must apply the same
+    /// entry.
     fn take_committed(&mut self, node: usize) {
         let known = self.nodes[node].raft.committed;
         let new = self
             .library
             .as_ref()
-            .map(|it| it.applied_after(node, known));
-        for place in new.into_iter().flatten() {
+            .map(|real_raft| real_raft.applied_after(node, known));
+        for entry_id in new.into_iter().flatten() {
             let at = self.nodes[node].raft.committed;
             match self.truth.committed.get(at) {
-                None => self.commit(place),
-                Some(other) if *other == place => {}
+                None => self.commit(entry_id),
+                Some(other) if *other == entry_id => {}
                 Some(_) => self.violated("S1: two members applied different entries"),
             }
             let raft = &mut self.nodes[node].raft;
-            raft.log.push(place);
+            raft.log.push(entry_id);
             raft.committed += 1;
         }
     }
 
-    fn take_standing(&mut self, node: usize, standing: &Standing) {
-        self.nodes[node].raft.ballot = Some(standing.ballot);
-        let leading = standing.leads.then_some(standing.ballot);
+    fn take_standing(&mut self, node: usize, status: &Standing) {
+        self.nodes[node].raft.ballot = Some(status.ballot);
+        let leading = status.leads.then_some(status.ballot);
         if self.nodes[node].raft.leading != leading {
             self.nodes[node].raft.leading = None;
             self.nodes[node].lead.granter.follow();
@@ -92,12 +93,12 @@ impl World {
                 self.become_leader(node, vote);
             }
         }
-        let leader = standing.leader.and_then(|id| self.place_of(id));
+        let leader = status.leader.and_then(|id| self.place_of(id));
         self.nodes[node].raft.leader = leader;
         if leading.is_some() {
-            self.take_voters(standing);
+            self.take_voters(status);
         }
-        // The leader's first answer to a report says how far its truth is.
+        // The leader's first reply to a report carries its commit index.
         if let Some(leader) = leader.filter(|leader| *leader != node)
             && self.nodes[node].mind.current_from.is_none()
             && self.answers(leader)
@@ -108,43 +109,44 @@ impl World {
         }
     }
 
-    fn take_voters(&mut self, standing: &Standing) {
-        if self.truth.voters != standing.voters {
+    fn take_voters(&mut self, status: &Standing) {
+        if self.truth.voters != status.voters {
             self.coverage.count("world", "voter swapped");
-            self.truth.voters.clone_from(&standing.voters);
+            self.truth.voters.clone_from(&status.voters);
         }
-        self.truth.learners.clone_from(&standing.learners);
+        self.truth.learners.clone_from(&status.learners);
     }
 
     fn place_of(&self, id: NodeId) -> Option<usize> {
         self.nodes.iter().position(|host| host.id == id)
     }
 
-    /// A leader's beat: whether a quorum hears it. openraft sends its heartbeats by itself.
+    /// Updates the leader's last quorum contact and silences it without one. openraft sends the
+    /// heartbeats.
     pub fn mind_silence(&mut self, node: usize, every: Micros) {
         let (id, now) = (self.nodes[node].id, self.now);
-        let library = self.library.as_ref();
-        let heard = library.and_then(|it| it.heard_at(id, &self.truth.voters, now));
+        let real_raft = self.library.as_ref();
+        let last_contact = real_raft.and_then(|real_raft| real_raft.heard_at(id, &self.truth.voters, now));
         let raft = &mut self.nodes[node].raft;
-        raft.quorum_at = raft.quorum_at.max(heard.unwrap_or_default());
+        raft.quorum_at = raft.quorum_at.max(last_contact.unwrap_or_default());
         let is_silent = self.is_silent(node) && !self.opens_window(node, every);
-        if let Some(library) = &mut self.library {
-            library.silence(id, is_silent);
+        if let Some(real_raft) = &mut self.library {
+            real_raft.silence(id, is_silent);
         }
     }
 
-    /// Nobody calls for an election right after a start, nor without a majority in reach; and long without a leader each
-    /// rests by turns, as the daemon's `raft/reach.rs` has it.
+    /// Allows elections only some time after a start and with a reachable majority. After a long
+    /// time without a leader, nodes back off at random, as in the daemon.
     pub fn allow_elections(&mut self, node: usize) {
-        let rests = self.rests(node);
+        let backs_off = self.rests(node);
         let raft = &self.nodes[node].raft;
         let is_settled = self.now.saturating_sub(raft.last_heard) > raft.patience;
         let reached = (0..self.nodes.len())
             .filter(|other| self.answers(*other) && self.network.both_ways(node, *other))
             .fold(0, |all, other| all | 1 << other);
-        let may = is_settled && !rests && self.is_majority(reached);
-        if let Some(library) = &mut self.library {
-            library.may_elect(node, may);
+        let may = is_settled && !backs_off && self.is_majority(reached);
+        if let Some(real_raft) = &mut self.library {
+            real_raft.may_elect(node, may);
         }
     }
 
@@ -162,28 +164,29 @@ impl World {
         }
         if now >= raft.rest.0 {
             let length = self.random.between(timeout, LONGEST_REST * timeout);
-            let rests = self.random.chance(500);
-            self.nodes[node].raft.rest = (now + length, rests);
+            let backs_off = self.random.chance(500);
+            self.nodes[node].raft.rest = (now + length, backs_off);
         }
         self.nodes[node].raft.rest.1
     }
 
-    /// The answer to a leader's round.
+    /// Whether the voter acknowledges a leader's confirmation round.
     pub fn obeys(&mut self, node: usize, vote: LeaderVote) -> bool {
-        let library = self.library.as_mut();
-        library.is_some_and(|library| library.obeys(node, vote))
+        let real_raft = self.library.as_mut();
+        real_raft.is_some_and(|real_raft| real_raft.obeys(node, vote))
     }
 
-    fn vote_in_openraft(&mut self, node: usize, gone: Option<NodeId>, new: Option<NodeId>) {
+    fn vote_in_openraft(&mut self, node: usize, removed: Option<NodeId>, new: Option<NodeId>) {
         let voters = self.truth.voters.iter().copied();
-        let voters = voters.filter(|id| Some(*id) != gone).chain(new);
+        let voters = voters.filter(|id| Some(*id) != removed).chain(new);
         let voters = voters.map(|id| id.0).collect();
-        if let Some(library) = &mut self.library {
-            library.change_voters(node, voters);
+        if let Some(real_raft) = &mut self.library {
+            real_raft.change_voters(node, voters);
         }
     }
 
-    /// An empty store gets its new id when the leader lets it catch up.
+    /// Applies a membership change. A wiped node starts under its new ID when it is added as a
+    /// learner.
     pub fn change_voters_of_openraft(&mut self, node: usize, change: &VoterChange) {
         match change {
             VoterChange::AddLearner { node: new, .. } => {
@@ -195,21 +198,21 @@ impl World {
                 }
                 let is_wiped = std::mem::take(&mut self.nodes[host].raft.is_wiped);
                 let times = self.home.times();
-                if let Some(library) = &mut self.library {
+                if let Some(real_raft) = &mut self.library {
                     if is_wiped {
-                        library.start(host, *new, &times, 0);
+                        real_raft.start(host, *new, &times, 0);
                     }
-                    library.add_learner(node, *new);
+                    real_raft.add_learner(node, *new);
                 }
             }
             VoterChange::Swap { old, new } => self.vote_in_openraft(node, Some(*old), Some(*new)),
             VoterChange::Add(new) => self.vote_in_openraft(node, None, Some(*new)),
-            VoterChange::Remove(gone) if self.truth.voters.contains(gone) => {
-                self.vote_in_openraft(node, Some(*gone), None);
+            VoterChange::Remove(removed) if self.truth.voters.contains(removed) => {
+                self.vote_in_openraft(node, Some(*removed), None);
             }
-            VoterChange::Remove(gone) => {
-                if let Some(library) = &mut self.library {
-                    library.remove_learner(node, *gone);
+            VoterChange::Remove(removed) => {
+                if let Some(real_raft) = &mut self.library {
+                    real_raft.remove_learner(node, *removed);
                 }
             }
         }

@@ -1,7 +1,7 @@
-//! The world's network, as openraft's messages meet it.
+//! openraft's network, on top of the simulated one.
 //!
-//! A message that is lost answers with a timeout and never with "unreachable": the pause that openraft makes
-//! then is the one place where it draws a random number that nobody can seed.
+//! A lost message yields a timeout, never "unreachable", because openraft's backoff after that
+//! error uses its only unseedable random number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,18 +22,18 @@ use crate::random::Random;
 
 type CallError<E> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
 
-/// Clones are the same links.
+/// A shared handle to the network.
 #[derive(Clone)]
 pub struct Links(Arc<Mutex<Inner>>);
 
 struct Inner {
     network: Network,
     random: Random,
-    /// Who can be reached, by id: its place, and its Raft.
+    /// The node index and Raft instance of each running node, by node ID.
     members: BTreeMap<u64, (usize, Raft)>,
-    /// Leaders that have heard no quorum for long.
+    /// Leaders that have had no quorum contact for a long time.
     silent: BTreeSet<u64>,
-    /// When the newest message was sent that the second acknowledged to the first.
+    /// For each (leader, follower), the send time of the newest acknowledged message.
     heard: BTreeMap<(u64, u64), Instant>,
 }
 
@@ -56,15 +56,15 @@ impl Links {
         self.inner().network.clone_from(network);
     }
 
-    pub fn join(&self, id: u64, place: usize, raft: Raft) {
-        self.inner().members.insert(id, (place, raft));
+    pub fn join(&self, id: u64, index: usize, raft: Raft) {
+        self.inner().members.insert(id, (index, raft));
     }
 
     pub fn leave(&self, id: u64) {
         self.inner().members.remove(&id);
     }
 
-    /// Nothing refers to anybody any more: a Raft keeps its network, and the network every Raft.
+    /// Breaks the reference cycle between the Raft instances and the network.
     pub fn end(&self) {
         let members = std::mem::take(&mut self.inner().members);
         drop(members);
@@ -78,21 +78,21 @@ impl Links {
         };
     }
 
-    /// How long ago the newest message was sent that a majority of the voters has acknowledged.
+    /// Returns the age of the newest message that a majority of the voters acknowledged.
     pub fn quorum_age(&self, own: u64, voters: &[u64]) -> Option<Duration> {
         let inner = self.inner();
         let others = voters.iter().filter(|voter| **voter != own);
-        let mut heard: Vec<Instant> = others
+        let mut acknowledged: Vec<Instant> = others
             .filter_map(|voter| inner.heard.get(&(own, *voter)).copied())
             .collect();
-        heard.sort_unstable_by(|left, right| right.cmp(left));
+        acknowledged.sort_unstable_by(|left, right| right.cmp(left));
         match voters.len() / 2 {
             0 => Some(Duration::ZERO),
-            others => heard.get(others - 1).map(|at| Instant::now() - *at),
+            others => acknowledged.get(others - 1).map(|at| Instant::now() - *at),
         }
     }
 
-    /// One way: how long the message takes, unless it is lost.
+    /// Returns the one-way delay of a message, or `None` if it is lost.
     fn delay(&self, from: u64, to: u64) -> Option<Duration> {
         let mut inner = self.inner();
         let Inner {
@@ -110,7 +110,7 @@ impl Links {
     }
 }
 
-/// Makes clients.
+/// Creates a client per peer.
 pub struct Clients {
     pub own: u64,
     pub links: Links,
@@ -128,7 +128,7 @@ impl RaftNetworkFactory<Types> for Clients {
     }
 }
 
-/// The way to one other member.
+/// A client for one peer.
 pub struct Client {
     own: u64,
     target: u64,
@@ -136,10 +136,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// There and back. None: no answer comes.
-    async fn call<A>(&self, ask: impl AsyncFnOnce(Raft) -> Option<A>) -> Option<A> {
+    /// Makes a round trip. Returns `None` if there is no reply.
+    async fn call<A>(&self, request: impl AsyncFnOnce(Raft) -> Option<A>) -> Option<A> {
         Lockstep::sleep(self.links.delay(self.own, self.target)?).await;
-        let answer = ask(self.links.raft(self.target)?).await?;
+        let answer = request(self.links.raft(self.target)?).await?;
         Lockstep::sleep(self.links.delay(self.target, self.own)?).await;
         Some(answer)
     }
@@ -170,8 +170,8 @@ impl RaftNetwork<Types> for Client {
         let answer = match is_silent {
             true => None,
             false => {
-                let ask = async |raft: Raft| raft.append_entries(message).await.ok();
-                self.call(ask).await
+                let request = async |raft: Raft| raft.append_entries(message).await.ok();
+                self.call(request).await
             }
         };
         let Some(answer) = answer else {
@@ -201,8 +201,8 @@ impl RaftNetwork<Types> for Client {
         message: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, CallError<openraft::error::Infallible>> {
-        let ask = async |raft: Raft| raft.vote(message).await.ok();
-        match self.call(ask).await {
+        let request = async |raft: Raft| raft.vote(message).await.ok();
+        match self.call(request).await {
             Some(answer) => Ok(answer),
             None => Err(self.give_up(RPCTypes::Vote, option.hard_ttl()).await),
         }

@@ -1,8 +1,8 @@
-//! The real openraft, of the daemon's version, in the place of the model of Raft (`raft.rs`): a share of all
-//! schedules runs on it. Everything else is the same, and so are the properties.
+//! Runs a share of the schedules on the daemon's version of openraft instead of the Raft model. The
+//! rest of the world and the properties are the same.
 //!
-//! It runs in lockstep with the world: before every event it gets its time, and what it has come to is taken
-//! over (`follow.rs`). Its log holds places in the world's arena.
+//! openraft runs in lockstep with the world: before every event it advances to the current time,
+//! and `bridge.rs` copies its state. Its log entries are indexes into the world's entry arena.
 
 mod disk;
 mod follow;
@@ -24,7 +24,7 @@ use links::{Clients, Links};
 use runtime::{Executor, Lockstep, spawn};
 
 openraft::declare_raft_types!(
-    /// openraft over the world's arena.
+    /// The openraft type configuration.
     pub Types:
         D = u32,
         R = (),
@@ -39,11 +39,11 @@ type Raft = openraft::Raft<Types>;
 type Entry = openraft::Entry<Types>;
 type LogId = openraft::LogId<u64>;
 
-/// One of so many schedules runs on openraft: those whose number it divides. With every kind of schedule, as
-/// it has no divisor in common with their count.
+/// Schedules whose seed is a multiple of this run on openraft. It is coprime to the number of
+/// kinds, so every kind is covered.
 pub const SHARE: u64 = 199;
 
-/// openraft on every member.
+/// The openraft instances of all members.
 pub struct Library {
     executor: Executor,
     links: Links,
@@ -56,10 +56,10 @@ struct Member {
     running: Option<(u64, Raft)>,
 }
 
-/// A member's place in Raft.
+/// A member's Raft status.
 pub struct Standing {
     pub ballot: LeaderVote,
-    /// It leads under its ballot.
+    /// Whether the member leads under `ballot`.
     pub leads: bool,
     pub leader: Option<NodeId>,
     pub voters: Vec<NodeId>,
@@ -75,7 +75,7 @@ impl Library {
         }
     }
 
-    /// Lets its time go on to `now`.
+    /// Advances openraft to `now`.
     pub fn run_until(&mut self, now: Micros, network: &Network) {
         self.links.set(network);
         self.executor.run_until(now);
@@ -86,7 +86,7 @@ impl Library {
         running.map(|(_, raft)| raft.clone())
     }
 
-    /// A daemon begins, and finds so many commands applied.
+    /// Starts a node that has already applied `applied` commands.
     pub fn start(&mut self, node: usize, id: NodeId, times: &LeaseTimes, applied: usize) {
         let ms = |time: std::time::Duration| time.as_millis() as u64;
         let config = Config {
@@ -103,27 +103,27 @@ impl Library {
         let (own, links) = (id.0, self.links.clone());
         let clients = Clients { own, links };
         let raft = Raft::new(own, config, clients, disk.clone(), disk);
-        let raft = self.executor.ask(raft).expect("a start needs no time");
-        let raft = raft.expect("a whole disk is readable");
+        let raft = self.executor.ask(raft).expect("starting needs no simulated time");
+        let raft = raft.expect("storage is readable");
         self.links.join(own, node, raft.clone());
         self.members[node].running = Some((own, raft));
     }
 
-    /// The daemon is gone. What it has sent may still arrive.
+    /// Stops a node. Messages that it has sent may still arrive.
     pub fn stop(&mut self, node: usize) {
         if let Some((id, raft)) = self.members[node].running.take() {
             self.links.leave(id);
             let ended = self.executor.ask(async move { raft.shutdown().await });
-            assert!(ended.is_some(), "openraft does not end on member {node}");
+            assert!(ended.is_some(), "openraft did not shut down on member {node}");
         }
     }
 
-    /// The disk is empty.
+    /// Erases a node's storage.
     pub fn wipe(&mut self, node: usize) {
         self.members[node].disk = Disk::default();
     }
 
-    /// The group begins.
+    /// Initializes the Raft group.
     pub fn form(&mut self, voters: BTreeSet<u64>) {
         if let Some(raft) = self.raft(0) {
             let begun = self
@@ -131,19 +131,19 @@ impl Library {
                 .ask(async move { raft.initialize(voters).await });
             assert!(
                 matches!(begun, Some(Ok(()))),
-                "the group does not form: {begun:?}"
+                "could not initialize the Raft group: {begun:?}"
             );
         }
     }
 
-    /// Appends a command, if this member leads when it arrives there.
-    pub fn write(&mut self, node: usize, place: u32) {
+    /// Appends a command, if the node still leads when it processes it.
+    pub fn write(&mut self, node: usize, entry_id: u32) {
         if let Some(raft) = self.raft(node) {
-            spawn(async move { drop(raft.client_write(place).await) });
+            spawn(async move { drop(raft.client_write(entry_id).await) });
         }
     }
 
-    /// Calls for an election.
+    /// Triggers an election.
     pub fn elect(&mut self, node: usize) {
         if let Some(raft) = self.raft(node) {
             self.executor
@@ -151,14 +151,15 @@ impl Library {
         }
     }
 
-    /// Whether it may call for one by itself.
+    /// Enables or disables elections on timeout.
     pub fn may_elect(&mut self, node: usize, may: bool) {
         if let Some(raft) = self.raft(node) {
             raft.runtime_config().elect(may);
         }
     }
 
-    /// What a voter answers to a leader's round: an empty append, as the daemon's.
+    /// Sends a confirmation round as an empty append, as the daemon does. Returns whether the voter
+    /// accepts it.
     pub fn obeys(&mut self, node: usize, vote: LeaderVote) -> bool {
         let Some(raft) = self.raft(node) else {
             return false;
@@ -172,34 +173,34 @@ impl Library {
         let answer = self
             .executor
             .ask(async move { raft.append_entries(message).await });
-        answer.is_some_and(|it| {
-            it.is_ok_and(|it| !matches!(it, AppendEntriesResponse::HigherVote(_)))
+        answer.is_some_and(|result| {
+            result.is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_)))
         })
     }
 
-    /// Lets a new voter catch up.
+    /// Adds a learner.
     pub fn add_learner(&mut self, node: usize, new: NodeId) {
         if let Some(raft) = self.raft(node) {
             spawn(async move { drop(raft.add_learner(new.0, EmptyNode {}, false).await) });
         }
     }
 
-    /// A node that never voted goes.
-    pub fn remove_learner(&mut self, node: usize, gone: NodeId) {
+    /// Removes a learner.
+    pub fn remove_learner(&mut self, node: usize, removed: NodeId) {
         if let Some(raft) = self.raft(node) {
-            let gone = ChangeMembers::RemoveNodes(BTreeSet::from([gone.0]));
-            spawn(async move { drop(raft.change_membership(gone, false).await) });
+            let removed = ChangeMembers::RemoveNodes(BTreeSet::from([removed.0]));
+            spawn(async move { drop(raft.change_membership(removed, false).await) });
         }
     }
 
-    /// These vote from now on.
+    /// Replaces the set of voters.
     pub fn change_voters(&mut self, node: usize, voters: BTreeSet<u64>) {
         if let Some(raft) = self.raft(node) {
             spawn(async move { drop(raft.change_membership(voters, false).await) });
         }
     }
 
-    /// The commands that a member has applied after so many.
+    /// Returns the commands that a member has applied after the first `count`.
     pub fn applied_after(&self, node: usize, count: usize) -> Vec<u32> {
         self.members[node].disk.applied_after(count)
     }
@@ -224,14 +225,14 @@ impl Library {
         })
     }
 
-    /// When a quorum last heard this leader; none: never.
+    /// Returns the leader's last quorum contact, if any.
     pub fn heard_at(&self, id: NodeId, voters: &[NodeId], now: Micros) -> Option<Micros> {
-        let voters: Vec<u64> = voters.iter().map(|it| it.0).collect();
+        let voters: Vec<u64> = voters.iter().map(|voter| voter.0).collect();
         let age = self.links.quorum_age(id.0, &voters)?;
         Some(now.saturating_sub(age.as_micros() as Micros))
     }
 
-    /// A leader that has heard no quorum for long sends nothing.
+    /// Sets whether a leader's messages are suppressed for lack of quorum contact.
     pub fn silence(&mut self, id: NodeId, is_silent: bool) {
         self.links.silence(id.0, is_silent);
     }

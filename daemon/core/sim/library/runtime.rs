@@ -1,5 +1,5 @@
-//! Time, tasks and chance as openraft gets them here: one thread, the world's own time, and an order that
-//! depends on the seed alone.
+//! A deterministic async runtime for openraft: one thread, simulated time, and a task order that
+//! depends only on the seed.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -20,7 +20,7 @@ use crate::network::Micros;
 use crate::queue::Queue;
 use crate::random::Random;
 
-/// What openraft's functions without arguments find on this thread.
+/// Thread-local state for openraft's static runtime functions.
 struct Here {
     now: Micros,
     random: Random,
@@ -33,32 +33,32 @@ thread_local! {
 }
 
 fn here<T>(work: impl FnOnce(&mut Here) -> T) -> T {
-    HERE.with_borrow_mut(|here| work(here.as_mut().expect("openraft runs in an executor only")))
+    HERE.with_borrow_mut(|runtime| work(runtime.as_mut().expect("an executor exists on this thread")))
 }
 
-/// Runs the tasks of one world. There is one at a time on a thread.
+/// Runs the tasks of one world. A thread has at most one executor at a time.
 pub struct Executor(LocalPool);
 
 impl Executor {
     pub fn new(seed: u64, now: Micros) -> Executor {
         let pool = LocalPool::new();
-        let here = Here {
+        let runtime = Here {
             now,
             random: Random::new(seed),
             spawner: pool.spawner(),
             timers: Queue::new(),
         };
-        HERE.set(Some(here));
+        HERE.set(Some(runtime));
         Executor(pool)
     }
 
-    /// Everything that is due by `end`, one thing after the other.
+    /// Runs all tasks and timers that are due by `end`.
     pub fn run_until(&mut self, end: Micros) {
         loop {
             self.0.run_until_stalled();
-            let due = here(|here| {
-                let due = here.timers.pop_until(end);
-                here.now = here.now.max(due.as_ref().map_or(end, |(at, _)| *at));
+            let due = here(|runtime| {
+                let due = runtime.timers.pop_until(end);
+                runtime.now = runtime.now.max(due.as_ref().map_or(end, |(at, _)| *at));
                 due
             });
             match due {
@@ -68,19 +68,19 @@ impl Executor {
         }
     }
 
-    /// What a question comes to that needs no time; none: it needs some.
-    pub fn ask<T: 'static>(&mut self, question: impl Future<Output = T> + 'static) -> Option<T> {
+    /// Runs a future without advancing time. Returns `None` if it does not complete.
+    pub fn ask<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> Option<T> {
         let (sender, mut receiver) = oneshot::channel();
-        spawn(async move { drop(sender.send(question.await)) });
+        spawn(async move { drop(sender.send(future.await)) });
         self.0.run_until_stalled();
         receiver.try_recv().ok().flatten()
     }
 }
 
-/// Lets it run beside everything else.
+/// Spawns a background task.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
-    let spawner = here(|here| here.spawner.clone());
-    // When the executor is gone there is nobody to run anything.
+    let spawner = here(|runtime| runtime.spawner.clone());
+    // Spawning fails only if the executor was dropped.
     let _ = spawner.spawn_local(task);
 }
 
@@ -134,7 +134,7 @@ impl AsyncRuntime for Lockstep {
     }
 
     fn thread_rng() -> StdRng {
-        StdRng::seed_from_u64(here(|here| here.random.next()))
+        StdRng::seed_from_u64(here(|runtime| runtime.random.next()))
     }
 
     fn oneshot<T: Send>() -> (OneshotSender<T>, oneshot::Receiver<T>) {
@@ -143,7 +143,7 @@ impl AsyncRuntime for Lockstep {
     }
 }
 
-/// Over when the world's time has come so far.
+/// Completes at a simulated time.
 pub struct Sleep {
     until: Micros,
     waker: Option<Waker>,
@@ -154,19 +154,19 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let until = self.until;
-        if here(|here| here.now >= until) {
+        if here(|runtime| runtime.now >= until) {
             return Poll::Ready(());
         }
         let waker = context.waker();
-        if !self.waker.as_ref().is_some_and(|it| it.will_wake(waker)) {
-            here(|here| here.timers.push(until, waker.clone()));
+        if !self.waker.as_ref().is_some_and(|registered| registered.will_wake(waker)) {
+            here(|runtime| runtime.timers.push(until, waker.clone()));
             self.waker = Some(waker.clone());
         }
         Poll::Pending
     }
 }
 
-/// A future with a limit.
+/// A future with a deadline.
 pub struct Timeout<F> {
     future: Pin<Box<F>>,
     sleep: Sleep,
@@ -185,17 +185,17 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// The limit was reached.
+/// The error of an expired [`Timeout`].
 #[derive(Debug)]
 pub struct Elapsed;
 
 impl fmt::Display for Elapsed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("it took too long")
+        f.write_str("deadline has elapsed")
     }
 }
 
-/// The sending half of a channel for one value.
+/// The sending half of a oneshot channel.
 pub struct OneshotSender<T>(oneshot::Sender<T>);
 
 impl<T: Send> AsyncOneshotSendExt<T> for OneshotSender<T> {
@@ -210,13 +210,13 @@ impl<T> fmt::Debug for OneshotSender<T> {
     }
 }
 
-/// A moment of the world's time.
+/// A point in simulated time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Instant(Duration);
 
 impl openraft::Instant for Instant {
     fn now() -> Instant {
-        Instant(Duration::from_micros(here(|here| here.now)))
+        Instant(Duration::from_micros(here(|runtime| runtime.now)))
     }
 }
 

@@ -1,10 +1,10 @@
-//! The durability protocol in small, exhaustively: 3 or 4 members, k up to 2, rule changes, epochs,
-//! writes and lost disks, every order of steps within bounds. What Raft does is the core's own `apply`;
-//! whether WAL is on a line and whether a flush counts, its own functions. No clock takes part.
+//! Exhaustive search of a small model of the durability protocol: 3 or 4 members, `k` up to 2, sync
+//! quorum changes, epochs, writes and lost disks, in every order within the bounds. It uses the
+//! core's `apply` and its checks of timeline ancestry and flush positions. There are no clocks.
 //!
-//! `cargo test -p cluster-core --test durability -- --nocapture` tells the bounds and counts of
-//! states. `DURABILITY_DEEP=30` also runs the searches that take long, each for at most 30 minutes.
-#![allow(clippy::disallowed_methods, reason = "the search times itself")]
+//! `cargo test -p cluster-core --test durability -- --nocapture` prints the bounds and state
+//! counts. `DURABILITY_DEEP=30` also runs the long searches, each for at most 30 minutes.
+#![allow(clippy::disallowed_methods, reason = "the search measures its own duration")]
 
 mod search;
 mod truths;
@@ -26,7 +26,7 @@ const SMALL: Bounds = Bounds {
     prefix: &[],
 };
 
-/// All seal; `a` is granted again, in place, and `b` is to confirm.
+/// All members seal, and `a` is granted again with `b` and `c` in its sync quorum.
 const RESTARTED: &[Step] = &[
     Step::Revoke,
     Step::Stop(0),
@@ -47,7 +47,8 @@ const RESTARTED: &[Step] = &[
     },
 ];
 
-/// `a` writes what nobody else gets; `b` is elected from b and c, `c` confirms.
+/// `a` writes WAL that no standby receives. `b` is promoted on the seals of `b` and `c`, with `c`
+/// as its synchronous standby.
 const DEAD_TAIL: &[Step] = &[
     Step::Write(0),
     Step::Write(0),
@@ -72,26 +73,26 @@ const DEAD_TAIL: &[Step] = &[
     Step::Activate(1),
 ];
 
-fn told(name: &str, bounds: &Bounds, found: &Found) {
+fn told(name: &str, bounds: &Bounds, result: &Found) {
     println!(
-        "{name}: {} states, {} steps, depth {}, {} truths, {:.1?}{}",
-        found.states,
-        found.edges,
-        found.depth,
-        found.truths,
-        found.took,
-        if found.is_complete { ", complete" } else { "" }
+        "{name}: {} states, {} steps, depth {}, {} cluster states, {:.1?}{}",
+        result.states,
+        result.edges,
+        result.depth,
+        result.truths,
+        result.took,
+        if result.is_complete { ", complete" } else { "" }
     );
     println!("  {bounds:?}");
-    if let Some((what, steps)) = &found.counterexample {
-        println!("  not so: {what}; {} steps:", steps.len());
+    if let Some((property, steps)) = &result.counterexample {
+        println!("  violated: {property}; {} steps:", steps.len());
         for step in steps {
             println!("    {step:?}");
         }
     }
 }
 
-/// Bounds in one line: members, epochs, writes, changes, clones.
+/// Shorthand for [`Bounds`].
 const fn bounds(members: usize, epochs: u8, writes: u8, changes: u8, clones: u8) -> Bounds {
     Bounds {
         members,
@@ -103,7 +104,7 @@ const fn bounds(members: usize, epochs: u8, writes: u8, changes: u8, clones: u8)
     }
 }
 
-/// Searched at every change.
+/// The searches that always run.
 const USUAL: &[Bounds] = &[
     bounds(3, 2, 1, 2, 0),
     bounds(3, 3, 1, 0, 0),
@@ -116,13 +117,13 @@ const USUAL: &[Bounds] = &[
     },
 ];
 
-/// Four members, all three standbys in the rule at the start.
+/// Four members, with all three standbys in the initial sync quorum.
 const ALL_THREE: Bounds = Bounds {
     first: (1, &[1, 2, 3]),
     ..bounds(4, 2, 1, 0, 0)
 };
 
-/// Searched when asked: `DURABILITY_DEEP=1`. Minutes to hours, up to some ten GiB.
+/// The searches that `DURABILITY_DEEP` enables. They take minutes to hours and up to tens of GiB.
 const DEEP: &[Bounds] = &[
     bounds(3, 3, 2, 0, 0),
     bounds(3, 3, 1, 0, 1),
@@ -153,30 +154,30 @@ fn no_order_of_steps_loses_a_write_somebody_was_told_of() {
     let mut reached = std::collections::BTreeSet::new();
     let limit = Duration::from_secs(600);
     for bounds in USUAL {
-        let found = search(*bounds, Wrong::Nothing, 2, limit);
-        told("protocol", bounds, &found);
-        assert!(found.counterexample.is_none());
-        assert!(found.is_complete, "not finished within {limit:?}");
-        reached.extend(found.reached);
+        let result = search(*bounds, Wrong::Nothing, 2, limit);
+        told("protocol", bounds, &result);
+        assert!(result.counterexample.is_none());
+        assert!(result.is_complete, "not finished within {limit:?}");
+        reached.extend(result.reached);
     }
-    println!("met: {reached:?}");
-    assert_eq!(reached.len(), 8, "situations met: {reached:?}");
+    println!("reached: {reached:?}");
+    assert_eq!(reached.len(), 8, "situations reached: {reached:?}");
 }
 
 #[test]
 fn no_longer_order_of_steps_does_either() {
     let Some(limit) = deep() else {
-        println!("not asked for: set DURABILITY_DEEP to the minutes each search may take");
+        println!("skipped: set DURABILITY_DEEP to the minutes each search may take");
         return;
     };
     for bounds in DEEP {
-        let found = search(*bounds, Wrong::Nothing, 2, limit);
-        told("protocol", bounds, &found);
-        assert!(found.counterexample.is_none());
+        let result = search(*bounds, Wrong::Nothing, 2, limit);
+        told("protocol", bounds, &result);
+        assert!(result.counterexample.is_none());
     }
 }
 
-/// Each with the smallest bounds that show it.
+/// Returns each mutant with the smallest bounds that expose it.
 fn mutants() -> Vec<(Wrong, Bounds)> {
     vec![
         (Wrong::OldRuleNotBlocked, bounds(3, 2, 1, 1, 0)),
@@ -232,26 +233,26 @@ fn mutants() -> Vec<(Wrong, Bounds)> {
     ]
 }
 
-/// The search would see a protocol that is wrong: each of these loses a write. `DURABILITY_MUTANT` names
-/// a single one.
+/// The search detects a faulty protocol: each mutant loses a write. `DURABILITY_MUTANT` selects
+/// one.
 #[test]
 fn every_mutant_is_caught() {
     let only = std::env::var("DURABILITY_MUTANT").ok();
-    let is_wanted = |wrong: Wrong| {
+    let is_wanted = |mutant: Wrong| {
         only.as_ref()
-            .is_none_or(|only| *only == format!("{wrong:?}"))
+            .is_none_or(|only| *only == format!("{mutant:?}"))
     };
     let mut wanted = mutants();
-    wanted.retain(|(wrong, _)| is_wanted(*wrong));
-    assert!(!wanted.is_empty(), "there is no mutant {only:?}");
-    for (wrong, bounds) in wanted {
-        let found = search(bounds, wrong, 2, Duration::from_secs(120));
-        told(&format!("{wrong:?}"), &bounds, &found);
-        let Some((what, steps)) = &found.counterexample else {
-            panic!("{wrong:?} is not caught");
+    wanted.retain(|(mutant, _)| is_wanted(*mutant));
+    assert!(!wanted.is_empty(), "unknown mutant {only:?}");
+    for (mutant, bounds) in wanted {
+        let result = search(bounds, mutant, 2, Duration::from_secs(120));
+        told(&format!("{mutant:?}"), &bounds, &result);
+        let Some((property, steps)) = &result.counterexample else {
+            panic!("{mutant:?} is not caught");
         };
         println!(
-            "{wrong:?} is caught in {} steps: not so: {what}",
+            "{mutant:?} is caught in {} steps: violated: {property}",
             steps.len()
         );
     }

@@ -1,7 +1,7 @@
-//! Every state within bounds, by `stateright`, breadth first: a counterexample is the shortest.
+//! Breadth-first search with `stateright`, so a counterexample is the shortest one.
 //!
-//! Which changes of the truth are allowed is asked of the core's own `apply`; whether WAL is on a
-//! line, whether a flush counts for X, of its own functions. Only the steps of the world are here.
+//! The core decides which commands are valid, whether WAL is in a timeline's history, and whether a
+//! flush counts for an activation. This file defines only the steps of the environment.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use stateright::{Checker, HasDiscoveries, Model, Property};
 use crate::truths::{Change, Truth, Truths, timeline};
 use crate::world::{Content, MOST, Member, World, Wrong};
 
-/// How far a search goes.
+/// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub members: usize,
-    /// The rule at the start, over all standbys.
+    /// The initial sync quorum: `k` and the standbys.
     pub first: (u8, &'static [usize]),
     pub epochs: u8,
     pub writes: u8,
     pub changes: u8,
     pub clones: u8,
-    /// The k a rule may have.
+    /// The values of `k` that a sync quorum may have.
     pub ks: &'static [u8],
-    /// Steps taken before the search begins; each must be possible there.
+    /// Steps taken before the search begins. Each must be enabled.
     pub prefix: &'static [Step],
 }
 
@@ -69,13 +69,13 @@ pub enum Step {
     },
     InForce(usize),
     Activate(usize),
-    /// The primary makes the id unusable for its server, asks, and the proposal is forgotten.
+    /// The primary makes the ID unusable for its server and has the proposal withdrawn.
     Withdraw {
         member: usize,
         id: u8,
     },
     Stop(usize),
-    /// Only a mutant does: the primary waits for nobody any more.
+    /// Mutant only: the primary stops waiting for standbys.
     Degrade(usize),
     Clone {
         member: usize,
@@ -94,126 +94,126 @@ pub struct Search {
 }
 
 impl Search {
-    pub fn new(bounds: Bounds, wrong: Wrong) -> Search {
+    pub fn new(bounds: Bounds, mutant: Wrong) -> Search {
         Search {
             bounds,
-            wrong,
-            truths: Truths::new(bounds.members, bounds.first(), wrong),
+            wrong: mutant,
+            truths: Truths::new(bounds.members, bounds.first(), mutant),
         }
     }
 
-    fn is_on_line(&self, truth: &Truth, member: &Member, epoch: u8) -> bool {
+    fn is_on_line(&self, cluster: &Truth, member: &Member, epoch: u8) -> bool {
         if self.wrong == Wrong::NameBeforeProvenance {
             return true;
         }
         let end = Lsn(u64::from(member.wal.len()));
-        truth
+        cluster
             .state
             .ledger
             .relation(timeline(member.wal.line()), end, timeline(epoch))
             == Relation::OnLine
     }
 
-    /// Every content over the others: nobody, or k of a set of at least k.
+    /// Returns every sync quorum over the other members: empty, or `k` of a set of at least `k`.
     fn contents(&self, world: &World, primary: usize, among: u8) -> Vec<Content> {
-        let mut contents = Vec::new();
+        let mut quorums = Vec::new();
         for mask in 0..1_u8 << self.bounds.members {
             if mask & 1 << primary != 0 || mask & among != mask {
                 continue;
             }
             for k in self.bounds.ks {
-                let is_fit = if mask == 0 {
+                let is_valid = if mask == 0 {
                     *k == 0
                 } else {
                     *k > 0 && u32::from(*k) <= mask.count_ones()
                 };
-                if is_fit {
+                if is_valid {
                     let rule = (0..self.bounds.members)
                         .filter(|member| mask & 1 << member != 0)
                         .fold(Content::nobody(*k), |rule, member| {
                             rule.with(member, world.members[member].life)
                         });
-                    contents.push(rule);
+                    quorums.push(rule);
                 }
             }
         }
-        contents
+        quorums
     }
 
-    fn standby_steps(&self, world: &World, truth: &Truth, at: usize, steps: &mut Vec<Step>) {
-        let it = &world.members[at];
+    fn standby_steps(&self, world: &World, cluster: &Truth, at: usize, steps: &mut Vec<Step>) {
+        let node = &world.members[at];
         let others = (0..self.bounds.members).filter(|other| *other != at);
         for to in others.clone() {
             let Some(epoch) = world.members[to].reign else {
                 continue;
             };
-            let is_new = it.follows != Some((to as u8, epoch));
-            let is_told = truth.reign(epoch).is_some_and(|reign| reign.4);
-            if is_new && it.promise <= epoch && is_told && self.is_on_line(truth, it, epoch) {
+            let is_new = node.follows != Some((to as u8, epoch));
+            let has_fork = cluster.reign(epoch).is_some_and(|reign| reign.4);
+            if is_new && node.promise <= epoch && has_fork && self.is_on_line(cluster, node, epoch) {
                 steps.push(Step::Attach { member: at, to });
             }
         }
-        if let Some((to, _)) = it.follows {
+        if let Some((to, _)) = node.follows {
             let source = world.members[usize::from(to)].wal;
-            if it.wal.len() < source.len() && it.wal.is_prefix_of(source) {
+            if node.wal.len() < source.len() && node.wal.is_prefix_of(source) {
                 steps.push(Step::Deliver(at));
             }
         }
-        for epoch in it.used + 1..=truth.epoch {
-            if self.may_promote(truth, it, at, epoch) {
+        for epoch in node.used + 1..=cluster.epoch {
+            if self.may_promote(cluster, node, at, epoch) {
                 steps.push(Step::Promote { member: at, epoch });
             }
         }
         if self.wrong == Wrong::GrantReused
-            && it.used == truth.epoch
-            && self.may_promote(truth, it, at, it.used)
+            && node.used == cluster.epoch
+            && self.may_promote(cluster, node, at, node.used)
         {
             steps.push(Step::Promote {
                 member: at,
-                epoch: it.used,
+                epoch: node.used,
             });
         }
-        // Our own daemon clones and rewinds only under a newer epoch; somebody with a backup at
-        // hand does it whenever he likes.
+        // The daemon clones and rewinds only in a newer epoch, but an operator can restore a backup
+        // at any time.
         if world.clones < self.bounds.clones {
             for from in others {
-                if world.members[from].wal != it.wal {
+                if world.members[from].wal != node.wal {
                     steps.push(Step::Clone { member: at, from });
                 }
             }
-            let source = world.members[truth.holder].wal;
-            if truth.is_activated && at != truth.holder && !it.wal.is_prefix_of(source) {
+            let source = world.members[cluster.holder].wal;
+            if cluster.is_activated && at != cluster.holder && !node.wal.is_prefix_of(source) {
                 steps.push(Step::Rewind {
                     member: at,
-                    from: truth.holder,
+                    from: cluster.holder,
                 });
             }
         }
     }
 
-    fn may_promote(&self, truth: &Truth, it: &Member, at: usize, epoch: u8) -> bool {
-        let Some((member, life, parent, start, _)) = truth.reign(epoch) else {
+    fn may_promote(&self, cluster: &Truth, node: &Member, at: usize, epoch: u8) -> bool {
+        let Some((member, incarnation, parent, start, _)) = cluster.reign(epoch) else {
             return false;
         };
-        let is_same_life = it.life == life || self.wrong == Wrong::GrantWithoutIncarnation;
-        let is_at_start = it.wal.line() == parent && it.wal.len() == start;
-        // The mutants promote whatever is there: that check would hide them.
-        let is_blind = matches!(
+        let is_same_incarnation = node.life == incarnation || self.wrong == Wrong::GrantWithoutIncarnation;
+        let is_at_start = node.wal.line() == parent && node.wal.len() == start;
+        // These mutants promote at any LSN, because the position check would hide them.
+        let skips_check = matches!(
             self.wrong,
             Wrong::GrantWithoutIncarnation | Wrong::GrantReused
         );
-        member == at && is_same_life && it.promise <= epoch && (is_at_start || is_blind)
+        member == at && is_same_incarnation && node.promise <= epoch && (is_at_start || skips_check)
     }
 
-    fn sealing_steps(&self, world: &World, truth: &Truth, steps: &mut Vec<Step>) {
-        let target = truth.epoch + 1;
+    fn sealing_steps(&self, world: &World, cluster: &Truth, steps: &mut Vec<Step>) {
+        let target = cluster.epoch + 1;
         let members = 0..self.bounds.members;
         for at in members.clone() {
-            let it = &world.members[at];
-            if it.reign.is_some() && self.wrong != Wrong::RunningPrimarySeals {
+            let node = &world.members[at];
+            if node.reign.is_some() && self.wrong != Wrong::RunningPrimarySeals {
                 continue;
             }
-            if it.promise < target {
+            if node.promise < target {
                 steps.push(Step::Promise(at));
             } else if world.held[at] != Some(world.held_of(at, target))
                 && self.wrong != Wrong::ReportReused
@@ -221,38 +221,38 @@ impl Search {
             {
                 steps.push(Step::Report(at));
             }
-            let has_sealed = |it: usize| world.held[it].is_some_and(|held| held.target == target);
+            let has_sealed = |index: usize| world.held[index].is_some_and(|seal| seal.target == target);
             for from in members.clone().filter(|from| *from != at) {
                 let source = world.members[from].wal;
                 if has_sealed(at)
                     && has_sealed(from)
-                    && it.wal != source
-                    && it.wal.is_prefix_of(source)
+                    && node.wal != source
+                    && node.wal.is_prefix_of(source)
                 {
                     steps.push(Step::FastForward { member: at, from });
                 }
             }
         }
-        self.grants(world, truth, steps);
+        self.grants(world, cluster, steps);
     }
 
-    /// Every Grant the core accepts, for every set of seals the leader may go by.
-    fn grants(&self, world: &World, truth: &Truth, steps: &mut Vec<Step>) {
-        let held: u8 = (0..MOST)
+    /// Adds every grant that the core accepts, for every set of seals that the leader may use.
+    fn grants(&self, world: &World, cluster: &Truth, steps: &mut Vec<Step>) {
+        let seals: u8 = (0..MOST)
             .filter(|at| world.held[*at].is_some())
             .fold(0, |mask, at| mask | 1 << at);
         for member in 0..self.bounds.members {
-            if held & 1 << member == 0 {
+            if seals & 1 << member == 0 {
                 continue;
             }
-            let mut firsts = self.contents(world, member, held);
+            let mut firsts = self.contents(world, member, seals);
             firsts.push(Content::nobody(1));
             for first in firsts.into_iter().filter(|first| first.k() > 0) {
                 let among = (1..1_u8 << self.bounds.members)
                     .rev()
-                    .filter(|among| among & held == *among && among & 1 << member != 0)
+                    .filter(|among| among & seals == *among && among & 1 << member != 0)
                     .find(|among| {
-                        let change = self.grant(world, member, *among, first, truth.epoch + 1);
+                        let change = self.grant(world, member, *among, first, cluster.epoch + 1);
                         self.truths.after(world.truth, change).is_some()
                     });
                 if let Some(among) = among {
@@ -268,14 +268,14 @@ impl Search {
 
     fn grant(&self, world: &World, member: usize, among: u8, first: Content, epoch: u8) -> Change {
         let mut sealed = world.held;
-        for (at, held) in sealed.iter_mut().enumerate() {
+        for (at, seal) in sealed.iter_mut().enumerate() {
             if among & 1 << at == 0 {
-                *held = None;
+                *seal = None;
             }
             if self.wrong == Wrong::ReportReused
-                && let Some(held) = held
+                && let Some(seal) = seal
             {
-                held.target = epoch;
+                seal.target = epoch;
             }
         }
         Change::Grant {
@@ -288,7 +288,7 @@ impl Search {
     fn primary_steps(
         &self,
         world: &World,
-        truth: &Truth,
+        cluster: &Truth,
         at: usize,
         epoch: u8,
         steps: &mut Vec<Step>,
@@ -300,7 +300,7 @@ impl Search {
         if server.open && world.writes < self.bounds.writes {
             steps.push(Step::Write(at));
         }
-        for (id, of, rule) in &truth.live {
+        for (id, of, rule) in &cluster.live {
             let is_older = *id < server.given && self.wrong == Wrong::OlderRuleApplied;
             if *of == epoch && (*id > server.given || is_older) && server.newest != Some(*rule) {
                 steps.push(Step::SetRule {
@@ -313,18 +313,18 @@ impl Search {
         if server.newest.is_some() && !is_proven {
             steps.push(Step::InForce(at));
         }
-        let is_current = truth.is_granted && truth.epoch == epoch;
+        let is_current = cluster.is_granted && cluster.epoch == epoch;
         if !is_current {
             steps.push(Step::Stop(at));
             return;
         }
-        if let Some(change) = self.activation(world, truth, at)
+        if let Some(change) = self.activation(world, cluster, at)
             && let Some(after) = self.truths.after(world.truth, change)
             && after != world.truth
         {
             steps.push(Step::Activate(at));
         }
-        for (id, _, _) in truth.live.iter().filter(|live| live.1 == epoch) {
+        for (id, _, _) in cluster.live.iter().filter(|live| live.1 == epoch) {
             let was_set = *id <= server.given && self.wrong == Wrong::SetAndWithdrawn;
             let change = Change::Withdraw { rule: *id };
             if (*id > server.given || was_set) && self.truths.after(world.truth, change).is_some() {
@@ -335,7 +335,7 @@ impl Search {
             }
         }
         if world.changes < self.bounds.changes {
-            let newest = truth.live.last().map(|live| live.2);
+            let newest = cluster.live.last().map(|live| live.2);
             for rule in self.contents(world, at, 0xF) {
                 if newest != Some(rule) {
                     steps.push(Step::Propose(rule));
@@ -344,34 +344,35 @@ impl Search {
         }
     }
 
-    /// The leader activates by what the primary told of the newest rule.
-    fn activation(&self, world: &World, truth: &Truth, at: usize) -> Option<Change> {
-        let it = &world.members[at];
-        // X is the newest rule's that was set; `given` may stand above it after a Withdraw.
-        let set = truth.live.iter().rev().find(|live| {
-            live.1 == truth.epoch && live.0 <= it.server.given && Some(live.2) == it.server.newest
+    /// Returns the activation that follows from the primary's report on the newest sync quorum.
+    fn activation(&self, world: &World, cluster: &Truth, at: usize) -> Option<Change> {
+        let node = &world.members[at];
+        // The activation LSN belongs to the newest sync quorum that was set. After a `Withdraw`,
+        // `given` may be higher.
+        let set = cluster.live.iter().rev().find(|live| {
+            live.1 == cluster.epoch && live.0 <= node.server.given && Some(live.2) == node.server.newest
         });
-        let (mut rule, mut x) = (set.map_or(0, |live| live.0), it.server.x);
+        let (mut rule, mut x) = (set.map_or(0, |live| live.0), node.server.x);
         if self.wrong == Wrong::OlderRuleApplied {
-            rule = it.server.given;
+            rule = node.server.given;
         }
-        let is_first = !truth.is_activated;
-        let is_rash = self.wrong == Wrong::ActivatedBeforeX && !is_first
+        let is_first = !cluster.is_activated;
+        let is_premature = self.wrong == Wrong::ActivatedBeforeX && !is_first
             || self.wrong == Wrong::NoActivationBarrier && is_first;
-        if is_rash && self.wrong == Wrong::NoActivationBarrier {
-            rule = truth.live.iter().find(|live| live.1 == truth.epoch)?.0;
-            x = Some(it.wal.len());
+        if is_premature && self.wrong == Wrong::NoActivationBarrier {
+            rule = cluster.live.iter().find(|live| live.1 == cluster.epoch)?.0;
+            x = Some(node.wal.len());
         }
-        let (x, content) = (x?, truth.live.iter().find(|live| live.0 == rule)?.2);
+        let (x, quorum) = (x?, cluster.live.iter().find(|live| live.0 == rule)?.2);
         let mut by = Content::nobody(0);
         for member in 0..self.bounds.members {
-            if let Some(life) = content.life_of(member) {
-                let told = it.server.replies[member][usize::from(life)];
+            if let Some(incarnation) = quorum.life_of(member) {
+                let flushed = node.server.replies[member][usize::from(incarnation)];
                 let lsn = |position: u8| Lsn(u64::from(position));
-                let counts = counts_for(lsn(x), lsn(told), lsn(it.wal.len()));
-                let is_blind = self.wrong == Wrong::NameBeforeProvenance && told >= x;
-                if counts || is_rash || is_blind {
-                    by = by.with(member, life);
+                let counts = counts_for(lsn(x), lsn(flushed), lsn(node.wal.len()));
+                let skips_check = self.wrong == Wrong::NameBeforeProvenance && flushed >= x;
+                if counts || is_premature || skips_check {
+                    by = by.with(member, incarnation);
                 }
             }
         }
@@ -388,33 +389,33 @@ impl Model for Search {
         for step in self.bounds.prefix {
             let mut steps = Vec::new();
             self.actions(&world, &mut steps);
-            assert!(steps.contains(step), "{step:?} is none of {steps:?}");
-            world = self.next_state(&world, *step).expect("it is possible");
+            assert!(steps.contains(step), "{step:?} is not among the enabled steps {steps:?}");
+            world = self.next_state(&world, *step).expect("the step is enabled");
         }
         vec![world]
     }
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
-        let truth = self.truths.get(world.truth);
+        let cluster = self.truths.get(world.truth);
         for at in 0..self.bounds.members {
             match world.members[at].reign {
-                Some(epoch) => self.primary_steps(world, &truth, at, epoch, steps),
-                None => self.standby_steps(world, &truth, at, steps),
+                Some(epoch) => self.primary_steps(world, &cluster, at, epoch, steps),
+                None => self.standby_steps(world, &cluster, at, steps),
             }
         }
-        if truth.epoch < self.bounds.epochs {
-            if truth.is_granted {
+        if cluster.epoch < self.bounds.epochs {
+            if cluster.is_granted {
                 steps.push(Step::Revoke);
             } else {
-                self.sealing_steps(world, &truth, steps);
+                self.sealing_steps(world, &cluster, steps);
             }
         }
     }
 
     fn next_state(&self, before: &World, step: Step) -> Option<World> {
-        let truth: Arc<Truth> = self.truths.get(before.truth);
+        let cluster: Arc<Truth> = self.truths.get(before.truth);
         let mut world = before.clone();
-        let target = truth.epoch + 1;
+        let target = cluster.epoch + 1;
         match step {
             Step::Write(at) => {
                 world.members[at].wal.push(8 + world.writes);
@@ -472,13 +473,13 @@ impl Model for Search {
                 world.truth = self.truths.after(world.truth, Change::Propose(rule))?;
             }
             Step::SetRule { member, id } => {
-                let rule = truth.live.iter().find(|live| live.0 == id)?.2;
+                let rule = cluster.live.iter().find(|live| live.0 == id)?.2;
                 let keeps = (self.wrong == Wrong::OlderRuleApplied).then_some((
                     world.members[member].server.given,
                     world.members[member].server.x,
                 ));
                 world.set_rule(member, id, rule, self.wrong);
-                // The leader still holds X of the newer rule.
+                // The leader still holds the activation LSN of the newer sync quorum.
                 if let Some((given, x)) = keeps.filter(|(given, _)| *given > id) {
                     world.members[member].server.given = given;
                     world.members[member].server.x = x;
@@ -486,11 +487,11 @@ impl Model for Search {
             }
             Step::InForce(at) => world.in_force(at),
             Step::Activate(at) => {
-                let change = self.activation(before, &truth, at)?;
+                let change = self.activation(before, &cluster, at)?;
                 world.truth = self.truths.after(world.truth, change)?;
                 world.members[at].server.open = true;
-                // Whatever is in it can be read from now on, whoever was told before.
-                if !truth.is_activated {
+                // From now on clients can read all of its WAL, whether or not it was acknowledged.
+                if !cluster.is_activated {
                     let wal = world.members[at].wal;
                     world.told |= wal.writes(wal.len());
                 }
@@ -515,46 +516,46 @@ impl Model for Search {
 
     fn properties(&self) -> Vec<Property<Search>> {
         vec![
-            Property::always("no told write is missing", |search: &Search, world| {
+            Property::always("no visible write is lost", |search: &Search, world| {
                 search.has_all_told(world)
             }),
             Property::always(
-                "a promoted one has all that was told",
+                "a promoted member has every visible write",
                 |search: &Search, world| search.has_all_told_when_promoted(world),
             ),
             Property::always("a timeline is opened once", |_, world: &World| {
                 !world.is_opened_twice && world.has_one_history()
             }),
             Property::sometimes("another member serves", |search: &Search, world| {
-                search.serves(world, |truth| truth.holder != 0)
+                search.serves(world, |cluster| cluster.holder != 0)
             }),
             Property::sometimes("the same member serves again", |search: &Search, world| {
-                search.serves(world, |truth| truth.holder == 0 && truth.epoch > 1)
+                search.serves(world, |cluster| cluster.holder == 0 && cluster.epoch > 1)
             }),
             Property::sometimes("the last epoch serves", |search: &Search, world| {
-                search.serves(world, |truth| truth.epoch == search.bounds.epochs)
+                search.serves(world, |cluster| cluster.epoch == search.bounds.epochs)
             }),
             Property::sometimes(
-                "a write is confirmed in a later epoch",
+                "a write is acknowledged in a later epoch",
                 |search: &Search, world| {
-                    search.serves(world, |truth| truth.epoch > 1)
+                    search.serves(world, |cluster| cluster.epoch > 1)
                         && world.told != 0
                         && world.told & !world.members[0].wal.writes(u8::MAX) != 0
                 },
             ),
             Property::sometimes(
-                "nobody confirms, by the protocol",
-                |search: &Search, world| search.serves(world, |truth| truth.live[0].2.k() == 0),
+                "the sync quorum degrades to k = 0",
+                |search: &Search, world| search.serves(world, |cluster| cluster.live[0].2.k() == 0),
             ),
-            Property::sometimes("two confirm", |search: &Search, world| {
-                search.serves(world, |truth| truth.live[0].2.k() == 2)
+            Property::sometimes("the sync quorum has k = 2", |search: &Search, world| {
+                search.serves(world, |cluster| cluster.live[0].2.k() == 2)
             }),
             Property::sometimes("the old primary follows", |_, world: &World| {
                 world.members[0].follows.is_some()
             }),
-            Property::sometimes("a new life confirms", |search: &Search, world| {
-                search.serves(world, |truth| {
-                    (0..MOST).any(|it| truth.live[0].2.life_of(it) > Some(0))
+            Property::sometimes("a new incarnation is a synchronous standby", |search: &Search, world| {
+                search.serves(world, |cluster| {
+                    (0..MOST).any(|member| cluster.live[0].2.life_of(member) > Some(0))
                 })
             }),
         ]
@@ -564,36 +565,36 @@ impl Model for Search {
 impl Search {
     fn renew(&self, world: &mut World, member: usize, from: usize, is_rewind: bool) -> Option<()> {
         world.renew(member, from, is_rewind);
-        let life = world.members[member].life;
+        let incarnation = world.members[member].life;
         let change = Change::Describe {
             member: member as u8,
-            life,
+            life: incarnation,
         };
         world.truth = self.truths.after(world.truth, change)?;
         Some(())
     }
 
-    /// An activated primary, of which this is so.
-    fn serves(&self, world: &World, is_so: impl Fn(&Truth) -> bool) -> bool {
-        let truth = self.truths.get(world.truth);
-        truth.is_activated && world.members[truth.holder].server.open && is_so(&truth)
+    /// Whether there is an activated, open primary and `condition` holds.
+    fn serves(&self, world: &World, condition: impl Fn(&Truth) -> bool) -> bool {
+        let cluster = self.truths.get(world.truth);
+        cluster.is_activated && world.members[cluster.holder].server.open && condition(&cluster)
     }
 
-    /// The activated primary of the newest epoch has every write anybody was told of.
+    /// The activated primary of the newest epoch has every write that a client has seen.
     fn has_all_told(&self, world: &World) -> bool {
         !self.truths.get(world.truth).is_activated || self.has_all_told_when_promoted(world)
     }
 
-    /// The same of one that is merely promoted: stronger, and sooner seen.
+    /// The same property from promotion on, which is stronger and fails sooner.
     fn has_all_told_when_promoted(&self, world: &World) -> bool {
-        let truth = self.truths.get(world.truth);
-        let primary = &world.members[truth.holder];
-        primary.reign != Some(truth.epoch)
+        let cluster = self.truths.get(world.truth);
+        let primary = &world.members[cluster.holder];
+        primary.reign != Some(cluster.epoch)
             || world.told & !primary.wal.writes(primary.wal.len()) == 0
     }
 }
 
-/// What a search found.
+/// The result of a search.
 pub struct Found {
     pub states: usize,
     pub edges: usize,
@@ -601,15 +602,15 @@ pub struct Found {
     pub truths: usize,
     pub took: Duration,
     pub is_complete: bool,
-    /// Which situations were met: a search that meets none proves nothing.
+    /// The situations reached, which show that the search is not vacuous.
     pub reached: Vec<&'static str>,
-    /// What was broken, and the steps to it.
+    /// The violated property and the steps that lead to it.
     pub counterexample: Option<(&'static str, Vec<Step>)>,
 }
 
-pub fn search(bounds: Bounds, wrong: Wrong, threads: usize, limit: Duration) -> Found {
+pub fn search(bounds: Bounds, mutant: Wrong, threads: usize, limit: Duration) -> Found {
     let begun = std::time::Instant::now();
-    let checker = Search::new(bounds, wrong)
+    let checker = Search::new(bounds, mutant)
         .checker()
         .threads(threads)
         .timeout(limit)
@@ -621,7 +622,7 @@ pub fn search(bounds: Bounds, wrong: Wrong, threads: usize, limit: Duration) -> 
     let is_failure = |name: &str| {
         properties
             .iter()
-            .any(|it| it.name == name && it.expectation.discovery_is_failure())
+            .any(|property| property.name == name && property.expectation.discovery_is_failure())
     };
     let (mut counterexample, mut reached) = (None, Vec::new());
     for (name, path) in checker.discoveries() {

@@ -1,7 +1,6 @@
-//! The few truths of the search, each made by the core's own `apply` and kept once.
+//! Interns the cluster states of the search, which the core's `apply` produces.
 //!
-//! A wrong way of handling them is a switch here, around `apply`: the truth is doctored before or
-//! after, production code knows nothing of it.
+//! Mutants alter the state before or after `apply`, so production code needs no hooks for them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
@@ -18,7 +17,7 @@ use cluster_core::model::{
 
 use crate::world::{Content, Held, MOST, Wrong};
 
-/// What can be committed. Members are numbers, sets are masks of lives.
+/// A command that the model can commit. Members are indexes, and sets are packed incarnations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {
     Revoke,
@@ -47,7 +46,7 @@ pub enum Change {
     },
 }
 
-/// One truth, and what the search asks of it most.
+/// A cluster state, with the values that the search reads most often.
 #[derive(Debug)]
 pub struct Truth {
     pub state: ClusterState,
@@ -55,11 +54,11 @@ pub struct Truth {
     pub holder: usize,
     pub is_granted: bool,
     pub is_activated: bool,
-    /// Live rules: id, epoch, content.
+    /// The live sync quorums: ID, epoch and content.
     pub live: Vec<(u8, u8, Content)>,
 }
 
-/// Every truth met so far, by number.
+/// All cluster states seen so far, by ID.
 pub struct Truths {
     wrong: Wrong,
     known: RwLock<Known>,
@@ -73,21 +72,21 @@ struct Known {
 }
 
 pub fn member_name(member: usize) -> MemberName {
-    ["a", "b", "c", "d"][member].parse().expect("a good name")
+    ["a", "b", "c", "d"][member].parse().expect("valid name")
 }
 
 fn number_of(name: &MemberName) -> usize {
     (0..MOST)
         .find(|member| member_name(*member) == *name)
-        .expect("one of ours")
+        .expect("known member")
 }
 
-/// The life of a data directory, as Raft sees it.
-fn incarnation(life: u8) -> Incarnation {
-    Incarnation(u32::from(life) + 1)
+/// Converts a zero-based incarnation number.
+fn incarnation(ordinal: u8) -> Incarnation {
+    Incarnation(u32::from(ordinal) + 1)
 }
 
-/// Epoch e opens timeline e + 1: the base is 1, and nobody skips one here.
+/// Epoch e opens timeline e + 1: the initial timeline is 1, and the model skips none.
 pub fn timeline(epoch: u8) -> TimelineId {
     TimelineId(u32::from(epoch) + 1)
 }
@@ -95,27 +94,27 @@ pub fn timeline(epoch: u8) -> TimelineId {
 fn set(content: Content) -> BTreeMap<MemberName, Incarnation> {
     (0..MOST)
         .filter_map(|member| {
-            let life = content.life_of(member)?;
-            Some((member_name(member), incarnation(life)))
+            let ordinal = content.life_of(member)?;
+            Some((member_name(member), incarnation(ordinal)))
         })
         .collect()
 }
 
 fn content(rule: &Rule) -> Content {
     let mut content = Content::nobody(rule.k as u8);
-    for (name, life) in &rule.set {
-        content = content.with(number_of(name), (life.0 - 1) as u8);
+    for (name, incarnation_id) in &rule.set {
+        content = content.with(number_of(name), (incarnation_id.0 - 1) as u8);
     }
     content
 }
 
-fn seal(member: usize, held: Held) -> SealReport {
+fn seal(member: usize, sealed_at: Held) -> SealReport {
     SealReport {
         member: member_name(member),
-        incarnation: incarnation(held.life),
-        target: Epoch(u64::from(held.target)),
-        timeline: timeline(held.line),
-        end: Lsn(u64::from(held.end)),
+        incarnation: incarnation(sealed_at.life),
+        target: Epoch(u64::from(sealed_at.target)),
+        timeline: timeline(sealed_at.line),
+        end: Lsn(u64::from(sealed_at.end)),
         is_running: true,
     }
 }
@@ -130,9 +129,9 @@ fn commit(state: &mut ClusterState, command: Command) -> bool {
 }
 
 impl Truths {
-    /// A cluster of `members`, all at the start of epoch 1 under `first`, `a` the primary; the
-    /// number of the first truth is 0.
-    pub fn new(members: usize, first: Content, wrong: Wrong) -> Truths {
+    /// Creates state 0: all members are at the start of epoch 1, with primary `a` and sync quorum
+    /// `first`.
+    pub fn new(members: usize, first: Content, mutant: Wrong) -> Truths {
         let mut state = ClusterState::default();
         let founders = (0..members).map(|member| Founder {
             name: member_name(member),
@@ -140,11 +139,11 @@ impl Truths {
             kind: MemberKind::Database,
             peer: String::new(),
         });
-        let mut done = |command| assert!(commit(&mut state, command), "the first truth is made");
+        let mut done = |command| assert!(commit(&mut state, command), "setup command was rejected");
         done(Command::Form {
             identity: Identity {
                 id: ClusterId("search".to_owned()),
-                name: "search".parse().expect("a good name"),
+                name: "search".parse().expect("valid name"),
                 generation: Generation(1),
             },
             members: founders.collect(),
@@ -166,22 +165,23 @@ impl Truths {
             timeline: TimelineId::FIRST,
         });
         let mut sealed = [None; MOST];
-        for held in sealed.iter_mut().take(members) {
-            *held = Some(Held {
+        for sealed_at in sealed.iter_mut().take(members) {
+            *sealed_at = Some(Held {
                 life: 0,
                 target: 1,
                 line: 0,
                 end: 0,
             });
         }
-        // A Grant does not degrade; a search that begins with k = 0 proposes it at once.
+        // A grant cannot have `k` = 0, so a search that starts with it proposes it right
+        // afterwards.
         let granted = if first.k() == 0 {
             Content::nobody(1)
         } else {
             first
         };
         let grant = grant(&state, 0, sealed, granted);
-        let mut done = |command| assert!(commit(&mut state, command), "the first truth is made");
+        let mut done = |command| assert!(commit(&mut state, command), "setup command was rejected");
         done(grant);
         done(Command::Promoted {
             epoch: Epoch(1),
@@ -208,43 +208,43 @@ impl Truths {
                 by: set(first),
             }
         ));
-        let mut known = Known::default();
-        known.keep(state);
+        let mut interned = Known::default();
+        interned.keep(state);
         Truths {
-            wrong,
-            known: RwLock::new(known),
+            wrong: mutant,
+            known: RwLock::new(interned),
         }
     }
 
     pub fn get(&self, number: u32) -> Arc<Truth> {
-        let known = self.known.read().expect("no search panicked");
-        known.truths[number as usize].clone()
+        let interned = self.known.read().expect("lock is not poisoned");
+        interned.truths[number as usize].clone()
     }
 
     pub fn count(&self) -> usize {
-        self.known.read().expect("no search panicked").truths.len()
+        self.known.read().expect("lock is not poisoned").truths.len()
     }
 
-    /// The truth after a change; none when `apply` refuses it.
+    /// Returns the state after a change, or `None` if `apply` rejects it.
     pub fn after(&self, number: u32, change: Change) -> Option<u32> {
         {
-            let known = self.known.read().expect("no search panicked");
-            if let Some(after) = known.after.get(&(number, change)) {
+            let interned = self.known.read().expect("lock is not poisoned");
+            if let Some(after) = interned.after.get(&(number, change)) {
                 return *after;
             }
         }
         let mut state = self.get(number).state.clone();
         let is_done = self.change(&mut state, change);
-        let mut known = self.known.write().expect("no search panicked");
+        let mut interned = self.known.write().expect("lock is not poisoned");
         let after = is_done.then(|| {
-            let broken = invariants::check(&state);
+            let violations = invariants::check(&state);
             assert!(
-                broken.is_empty() || self.wrong != Wrong::Nothing,
-                "{broken:?} after {change:?}"
+                violations.is_empty() || self.wrong != Wrong::Nothing,
+                "{violations:?} after {change:?}"
             );
-            known.keep(state)
+            interned.keep(state)
         });
-        known.after.insert((number, change), after);
+        interned.after.insert((number, change), after);
         after
     }
 
@@ -292,7 +292,7 @@ impl Truths {
                     rule: RuleId(u64::from(rule)),
                 },
             ),
-            Change::Describe { member, life } => commit(state, describe(member.into(), life)),
+            Change::Describe { member, life: ordinal } => commit(state, describe(member.into(), ordinal)),
         }
     }
 
@@ -309,7 +309,7 @@ impl Truths {
             return false;
         }
         if self.wrong == Wrong::ProposalSupersedes {
-            // All but the newest one and the epoch's first are forgotten.
+            // Keep only the epoch's first sync quorum and the newest one.
             let first = state
                 .live_rules
                 .iter()
@@ -322,7 +322,7 @@ impl Truths {
         true
     }
 
-    /// A Grant, tried against the live rules as the mutant sees them.
+    /// Applies a grant against the live sync quorums as the mutant sees them.
     fn granted(
         &self,
         state: &mut ClusterState,
@@ -362,31 +362,31 @@ impl Truths {
         true
     }
 
-    /// The seals as the mutant sees them.
+    /// Returns the seals as the mutant sees them.
     fn seen(&self, mut sealed: [Option<Held>; MOST], chosen: usize) -> [Option<Held>; MOST] {
         if self.wrong == Wrong::LsnWithoutTimeline
-            && let Some(line) = sealed[chosen].map(|held| held.line)
+            && let Some(line) = sealed[chosen].map(|sealed_at| sealed_at.line)
         {
-            for held in sealed.iter_mut().flatten() {
-                held.line = line;
+            for sealed_at in sealed.iter_mut().flatten() {
+                sealed_at.line = line;
             }
         }
         sealed
     }
 }
 
-/// Each rule names the copy that its member has by now.
+/// Makes each sync quorum refer to its members' current incarnations.
 fn name_whoever_is_there(rules: &mut [Rule], sealed: &[Option<Held>; MOST]) {
-    for (name, life) in rules.iter_mut().flat_map(|rule| &mut rule.set) {
-        *life = sealed[number_of(name)].map_or(*life, |held| incarnation(held.life));
+    for (name, incarnation_id) in rules.iter_mut().flat_map(|rule| &mut rule.set) {
+        *incarnation_id = sealed[number_of(name)].map_or(*incarnation_id, |sealed_at| incarnation(sealed_at.life));
     }
 }
 
 impl Known {
     fn keep(&mut self, mut state: ClusterState) -> u32 {
-        // What is for people only would keep equal truths apart.
+        // The history would make otherwise equal states differ.
         state.history.clear();
-        let text = serde_json::to_string(&state).expect("a truth can be written");
+        let text = serde_json::to_string(&state).expect("the state serializes");
         let next = self.truths.len() as u32;
         let number = *self.numbers.entry(text).or_insert(next);
         if number == next {
@@ -401,7 +401,7 @@ impl Truth {
         let reign = state
             .reign
             .as_ref()
-            .expect("there is a primary from the start");
+            .expect("an epoch exists from the start");
         Truth {
             epoch: reign.epoch.0 as u8,
             holder: number_of(&reign.holder),
@@ -416,7 +416,8 @@ impl Truth {
         }
     }
 
-    /// Member, life, parent epoch and start of one reign; and whether its fork is known.
+    /// Returns an epoch's member, incarnation, parent epoch and start LSN, and whether its fork is
+    /// known.
     pub fn reign(&self, epoch: u8) -> Option<(usize, u8, u8, u8, bool)> {
         let entry = self.state.ledger.of_epoch(Epoch(u64::from(epoch)))?;
         Some((
@@ -429,12 +430,12 @@ impl Truth {
     }
 }
 
-fn describe(member: usize, life: u8) -> Command {
+fn describe(member: usize, ordinal: u8) -> Command {
     Command::Describe {
         member: member_name(member),
         addresses: Addresses::default(),
         tags: Tags::default(),
-        incarnation: Some(incarnation(life)),
+        incarnation: Some(incarnation(ordinal)),
     }
 }
 
@@ -445,7 +446,7 @@ fn grant(
     first: Content,
 ) -> Command {
     let epoch = state.epoch().next();
-    let own = sealed[member].expect("the chosen one has sealed");
+    let own = sealed[member].expect("the grantee has sealed");
     Command::Grant(Box::new(Grant {
         epoch,
         member: member_name(member),

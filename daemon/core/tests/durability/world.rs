@@ -1,68 +1,69 @@
-//! The world around the rules: members with WAL, receivers and walsenders, in small. No clock: every
-//! step is optional and as late as it likes, and an old primary may run for ever.
+//! A small model of members with WAL, WAL receivers and walsenders. There are no clocks: any step
+//! can be delayed indefinitely, and an old primary may run forever.
 //!
-//! Acknowledging is not a step: a write counts as acknowledged in the first moment PostgreSQL could
-//! acknowledge it, which asks more of the protocol than any later moment would.
+//! Acknowledging is not a step. A write counts as acknowledged as soon as PostgreSQL could
+//! acknowledge it, which is the worst case for the protocol.
 
 use std::fmt;
 
-/// The most members a search has.
+/// Maximum number of members.
 pub const MOST: usize = 4;
-/// The most lives of one data directory.
+/// Maximum number of incarnations of a data directory.
 pub const LIVES: usize = 3;
 
-/// What is made wrong.
+/// A deliberate protocol bug that the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// As it is.
+    /// The correct protocol.
     Nothing,
-    /// The Grant looks at the newest live rule only.
+    /// A grant checks only the newest live sync quorum.
     OldRuleNotBlocked,
-    /// The Grant looks at the oldest live rule only.
+    /// A grant checks only the oldest live sync quorum.
     NewRuleNotBlocked,
-    /// A rule is activated before its standbys have what the one before it acknowledged.
+    /// A sync quorum is activated before its standbys have the WAL acknowledged under the previous
+    /// one.
     ActivatedBeforeX,
-    /// A standby goes on receiving and confirming after its seal.
+    /// A standby keeps receiving and acknowledging WAL after its seal.
     SealedWithReceiver,
-    /// Positions are compared without the timeline they are on.
+    /// LSNs are compared without their timeline.
     LsnWithoutTimeline,
-    /// A new primary serves before its start is on a write quorum.
+    /// A new primary admits clients before its starting point is on a write quorum.
     NoActivationBarrier,
-    /// A standby that comes again is counted twice: nothing makes it one.
+    /// A standby that reconnects is counted twice, because no slot limits it to one connection.
     NamesWithoutSlots,
-    /// While rules change, nobody has to block the mixture of both.
+    /// During a sync quorum change, the mixture of both quorums need not be blocked.
     NoJointRule,
-    /// A standby streams under a name that counts before its WAL is proven to be the primary's.
+    /// A standby counts as synchronous before its WAL is verified to be in the primary's history.
     NameBeforeProvenance,
-    /// An epoch is promoted under twice.
+    /// One grant is used for two promotions.
     GrantReused,
-    /// A Grant holds for whatever copy of the data the member has by then.
+    /// A grant is valid for any incarnation of the member's data.
     GrantWithoutIncarnation,
-    /// The leader goes by what was sealed for an earlier epoch.
+    /// The leader uses seals of an earlier epoch.
     ReportReused,
-    /// A daemon that started anew sets an older rule again.
+    /// A restarted daemon sets an older sync quorum again.
     OlderRuleApplied,
-    /// A proposal removes the ones before it.
+    /// A proposal removes the earlier proposals.
     ProposalSupersedes,
-    /// A Grant forgets the rules of earlier epochs.
+    /// A grant drops the sync quorums of earlier epochs.
     LiveDroppedAtGrant,
-    /// Names do not tell a new copy of the data from the one that confirmed.
+    /// Standby names do not distinguish incarnations.
     NamesWithoutLife,
-    /// A primary stops waiting for its standbys without asking the group.
+    /// A primary stops waiting for its standbys without a committed decision.
     DegradesAlone,
-    /// X is read before the rule is proven in force.
+    /// The activation LSN is read before the sync quorum is verified to be in effect.
     XBeforeInForce,
-    /// A rule that was set is withdrawn.
+    /// A sync quorum is withdrawn after it was set.
     SetAndWithdrawn,
     /// A running primary counts as sealed.
     RunningPrimarySeals,
 }
 
-/// k and the lives of the members in the set, packed.
+/// A packed sync quorum: `k` and the incarnation of each member in the set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Content {
     k: u8,
-    /// Four bits a member: life + 1, 0 = not in the set.
+    /// Four bits per member: incarnation + 1, or 0 if not in the set.
     lives: u16,
 }
 
@@ -71,11 +72,11 @@ impl Content {
         Content { k, lives: 0 }
     }
 
-    pub const fn with(self, member: usize, life: u8) -> Content {
+    pub const fn with(self, member: usize, incarnation: u8) -> Content {
         let shift = 4 * member;
         Content {
             k: self.k,
-            lives: self.lives & !(0xF << shift) | (life as u16 + 1) << shift,
+            lives: self.lives & !(0xF << shift) | (incarnation as u16 + 1) << shift,
         }
     }
 
@@ -94,13 +95,14 @@ impl Content {
             .count() as u8
     }
 
-    /// What PostgreSQL may mix of two values: the smaller k, both sets [X27].
+    /// Returns what PostgreSQL may apply while walsenders use different settings: the smaller `k`
+    /// over both sets.
     fn mixed(self, other: Content) -> Content {
         let mut mixed = self;
         mixed.k = self.k.min(other.k);
         for member in 0..MOST {
-            if let Some(life) = other.life_of(member) {
-                mixed = mixed.with(member, life);
+            if let Some(incarnation) = other.life_of(member) {
+                mixed = mixed.with(member, incarnation);
             }
         }
         mixed
@@ -111,15 +113,15 @@ impl fmt::Debug for Content {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of [", self.k)?;
         for member in 0..MOST {
-            if let Some(life) = self.life_of(member) {
-                write!(f, "{}{life}", ['a', 'b', 'c', 'd'][member])?;
+            if let Some(incarnation) = self.life_of(member) {
+                write!(f, "{}{incarnation}", ['a', 'b', 'c', 'd'][member])?;
             }
         }
         write!(f, "]")
     }
 }
 
-/// A sequence of records, packed four bits each: 1..=7 the promotion of that epoch, 8.. a write.
+/// A sequence of four-bit records: 1 to 7 is the promotion of that epoch, 8 and above is a write.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Wal {
     len: u8,
@@ -131,8 +133,8 @@ impl Wal {
         self.len
     }
 
-    fn at(self, place: u8) -> u8 {
-        (self.records >> (4 * place) & 0xF) as u8
+    fn at(self, position: u8) -> u8 {
+        (self.records >> (4 * position) & 0xF) as u8
     }
 
     pub fn push(&mut self, record: u8) {
@@ -142,8 +144,8 @@ impl Wal {
 
     pub fn cut(self, len: u8) -> Wal {
         let mut cut = Wal::default();
-        for place in 0..len.min(self.len) {
-            cut.push(self.at(place));
+        for position in 0..len.min(self.len) {
+            cut.push(self.at(position));
         }
         cut
     }
@@ -152,33 +154,33 @@ impl Wal {
         self.len <= other.len && other.cut(self.len) == self
     }
 
-    /// How much two have in common.
+    /// Returns the length of the common prefix.
     fn common(self, other: Wal) -> u8 {
         (0..self.len.min(other.len))
-            .find(|place| self.at(*place) != other.at(*place))
+            .find(|position| self.at(*position) != other.at(*position))
             .unwrap_or(self.len.min(other.len))
     }
 
-    /// The epoch of its last timeline; 0 = the base.
+    /// Returns the epoch of the last timeline, or 0 for the initial one.
     pub fn line(self) -> u8 {
         (0..self.len)
             .rev()
-            .map(|place| self.at(place))
+            .map(|position| self.at(position))
             .find(|record| *record < 8)
             .unwrap_or(0)
     }
 
-    /// The place behind the promotion of `epoch`.
+    /// Returns the position after the promotion record of `epoch`.
     fn behind(self, epoch: u8) -> u8 {
         (0..self.len)
-            .find(|place| self.at(*place) == epoch)
-            .map_or(0, |place| place + 1)
+            .find(|position| self.at(*position) == epoch)
+            .map_or(0, |position| position + 1)
     }
 
-    /// The writes in it below `end`, as a mask.
+    /// Returns the writes before `end`, as a bit mask.
     pub fn writes(self, end: u8) -> u8 {
         (0..self.len.min(end))
-            .map(|place| self.at(place))
+            .map(|position| self.at(position))
             .filter(|record| *record >= 8)
             .fold(0, |mask, record| mask | 1 << (record - 8))
     }
@@ -186,8 +188,8 @@ impl Wal {
 
 impl fmt::Debug for Wal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for place in 0..self.len {
-            match self.at(place) {
+        for position in 0..self.len {
+            match self.at(position) {
                 epoch @ ..8 => write!(f, "P{epoch} ")?,
                 write => write!(f, "w{} ", write - 8)?,
             }
@@ -199,16 +201,17 @@ impl fmt::Debug for Wal {
 /// A running primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Server {
-    /// The rule its walsenders may still evaluate, mixed of all not proven gone; none = the fence.
+    /// The mixture of all sync quorums that walsenders may still be using. `None` blocks all
+    /// commits.
     pub evaluated: Option<Content>,
-    /// The rule set last, and its id.
+    /// The sync quorum set last. `given` is its ID.
     pub newest: Option<Content>,
     pub given: u8,
-    /// Read after the newest rule was proven in force.
+    /// The activation LSN, read after the newest sync quorum was verified to be in effect.
     pub x: Option<u8>,
-    /// Clients come in.
+    /// Clients are admitted.
     pub open: bool,
-    /// The highest flush position ever told under the name of each life of each member.
+    /// The highest flush position reported by each incarnation of each member.
     pub replies: [[u8; LIVES]; MOST],
 }
 
@@ -217,17 +220,17 @@ pub struct Server {
 pub struct Member {
     pub wal: Wal,
     pub life: u8,
-    /// Durable: no older epoch is acknowledged, no Grant up to `used` is used again.
+    /// Durable: no older epoch is acknowledged, and no grant up to `used` is used again.
     pub promise: u8,
     pub used: u8,
-    /// Out of recovery, of this epoch.
+    /// The epoch, while the server is out of recovery.
     pub reign: Option<u8>,
     pub server: Server,
-    /// Its receiver: from whom, under the name of which epoch.
+    /// The WAL receiver's upstream, and the epoch in its application name.
     pub follows: Option<(u8, u8)>,
 }
 
-/// A seal report as the leader holds it.
+/// A seal report as stored by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Held {
     pub life: u8,
@@ -237,26 +240,27 @@ pub struct Held {
     pub end: u8,
 }
 
-/// Everything.
+/// The state of the whole model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
-    /// Number of the truth.
+    /// The ID of the cluster state.
     pub truth: u32,
     pub members: [Member; MOST],
-    /// The leader's memory.
+    /// The seals that the leader has received.
     pub held: [Option<Held>; MOST],
-    /// Writes somebody was told of, as a mask: acknowledged, or readable on an open primary.
+    /// Bit mask of the writes that a client has seen: acknowledged, or readable on an open primary.
     pub told: u8,
     pub writes: u8,
     pub changes: u8,
     pub clones: u8,
-    /// Timelines opened so far, as a mask; and whether one was opened twice.
+    /// Bit mask of the timelines opened so far.
     pub opened: u8,
     pub is_opened_twice: bool,
 }
 
 impl World {
-    /// Everybody has the start of epoch 1 and follows `a`, which serves under `first`.
+    /// Returns the initial state: all members are at the start of epoch 1 and follow `a`, which
+    /// uses the sync quorum `first`.
     pub fn first(members: usize, first: Content) -> World {
         let mut all = [Member::default(); MOST];
         let mut wal = Wal::default();
@@ -292,26 +296,26 @@ impl World {
     }
 
     pub fn held_of(&self, member: usize, target: u8) -> Held {
-        let it = &self.members[member];
+        let node = &self.members[member];
         Held {
-            life: it.life,
+            life: node.life,
             target,
-            line: it.wal.line(),
-            end: it.wal.len(),
+            line: node.wal.line(),
+            end: node.wal.len(),
         }
     }
 
-    /// A flush position arrives at the primary.
-    pub fn reply(&mut self, primary: usize, from: usize, wrong: Wrong) {
+    /// Delivers a flush position to the primary.
+    pub fn reply(&mut self, primary: usize, from: usize, mutant: Wrong) {
         let member = &self.members[from];
-        let (life, end) = (usize::from(member.life), member.wal.len());
-        let told = &mut self.members[primary].server.replies[from][life];
-        *told = (*told).max(end);
-        self.acknowledge(primary, wrong);
+        let (incarnation, end) = (usize::from(member.life), member.wal.len());
+        let flushed = &mut self.members[primary].server.replies[from][incarnation];
+        *flushed = (*flushed).max(end);
+        self.acknowledge(primary, mutant);
     }
 
-    /// Marks what PostgreSQL may acknowledge now.
-    pub fn acknowledge(&mut self, primary: usize, wrong: Wrong) {
+    /// Marks the writes that PostgreSQL may acknowledge now.
+    pub fn acknowledge(&mut self, primary: usize, mutant: Wrong) {
         let member = &self.members[primary];
         let (Some(epoch), Some(rule)) = (member.reign, member.server.evaluated) else {
             return;
@@ -321,11 +325,11 @@ impl World {
             let confirmed: u8 = (0..MOST)
                 .filter(|other| {
                     rule.life_of(*other)
-                        .is_some_and(|life| member.server.replies[*other][usize::from(life)] >= end)
+                        .is_some_and(|incarnation| member.server.replies[*other][usize::from(incarnation)] >= end)
                 })
-                // A connection that is half dead and its successor count as two [A12].
+                // A half-open connection and its successor count as two standbys.
                 .map(|_| {
-                    if wrong == Wrong::NamesWithoutSlots {
+                    if mutant == Wrong::NamesWithoutSlots {
                         2
                     } else {
                         1
@@ -338,8 +342,8 @@ impl World {
         }
     }
 
-    /// The primary's daemon sets a rule; walsenders mix it with what they had.
-    pub fn set_rule(&mut self, primary: usize, id: u8, rule: Content, wrong: Wrong) {
+    /// Sets a sync quorum on the primary. Walsenders mix it with the previous ones.
+    pub fn set_rule(&mut self, primary: usize, id: u8, rule: Content, mutant: Wrong) {
         let end = self.members[primary].wal.len();
         let server = &mut self.members[primary].server;
         let is_fence = rule.k() > 0 && rule.size() == 0;
@@ -350,11 +354,11 @@ impl World {
         };
         server.newest = Some(rule);
         server.given = id;
-        server.x = (wrong == Wrong::XBeforeInForce).then_some(end);
-        self.acknowledge(primary, wrong);
+        server.x = (mutant == Wrong::XBeforeInForce).then_some(end);
+        self.acknowledge(primary, mutant);
     }
 
-    /// Every walsender has taken the newest rule; X is read.
+    /// All walsenders have loaded the newest sync quorum, and the activation LSN is read.
     pub fn in_force(&mut self, primary: usize) {
         let end = self.members[primary].wal.len();
         let server = &mut self.members[primary].server;
@@ -363,18 +367,18 @@ impl World {
     }
 
     pub fn promote(&mut self, member: usize, epoch: u8) {
-        let it = &mut self.members[member];
-        it.used = epoch;
-        it.wal.push(epoch);
-        it.reign = Some(epoch);
-        it.server = Server::default();
-        it.follows = None;
+        let node = &mut self.members[member];
+        node.used = epoch;
+        node.wal.push(epoch);
+        node.reign = Some(epoch);
+        node.server = Server::default();
+        node.follows = None;
         let bit = 1 << epoch;
         self.is_opened_twice |= self.opened & bit != 0;
         self.opened |= bit;
     }
 
-    /// Every process of it is gone; it starts again in recovery, sealed.
+    /// Stops a primary. It restarts in recovery, without an upstream.
     pub fn stop(&mut self, primary: usize) {
         self.members[primary].reign = None;
         self.members[primary].server = Server::default();
@@ -388,21 +392,21 @@ impl World {
         }
     }
 
-    /// Another copy, or rewound to what both have: a new life either way.
+    /// Clones the data, or rewinds it to the common prefix. Both create a new incarnation.
     pub fn renew(&mut self, member: usize, from: usize, is_rewind: bool) {
         let source = self.members[from].wal;
-        let it = &mut self.members[member];
-        it.wal = if is_rewind {
-            source.cut(it.wal.common(source))
+        let node = &mut self.members[member];
+        node.wal = if is_rewind {
+            source.cut(node.wal.common(source))
         } else {
             source
         };
-        it.life += 1;
-        it.follows = None;
+        node.life += 1;
+        node.follows = None;
         self.clones += 1;
     }
 
-    /// Two members on one timeline have the same bytes as far as both go.
+    /// Whether all members on the same timeline have the same WAL up to the shorter end.
     pub fn has_one_history(&self) -> bool {
         let all = || self.members.iter().filter(|member| member.wal.len() > 0);
         all().all(|one| {

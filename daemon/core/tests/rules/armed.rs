@@ -1,4 +1,4 @@
-//! Processes that were armed for a promotion, of an epoch that is over.
+//! Processes that the guard was armed for in an epoch that has ended.
 
 use cluster_core::decide::Action;
 use cluster_core::model::view::ProcessSet;
@@ -8,14 +8,14 @@ use crate::cluster::{revoke, serving};
 use crate::decisions::standby;
 use crate::held::acts;
 
-/// Found by the simulation: the daemon died after it had asked for a promotion, PostgreSQL hung in it,
-/// and the guard's clock was slow. The daemon came back and promised the next epoch, while the old
-/// promotion could still come to its end.
+/// The daemon crashes after requesting a promotion, PostgreSQL hangs in it, and the guard's clock
+/// is slow. If the restarted daemon promised the next epoch, the old promotion could still
+/// complete.
 #[test]
 fn what_was_armed_for_an_epoch_that_is_over_is_killed_before_anything_is_promised() {
     let mut state = serving();
     revoke(&mut state);
-    let hangs = PostgresStatus::Unresponsive {
+    let unresponsive = PostgresStatus::Unresponsive {
         for_ms: 100,
         was_primary: false,
     };
@@ -24,7 +24,7 @@ fn what_was_armed_for_an_epoch_that_is_over_is_killed_before_anything_is_promise
         guard_answers: true,
         ..ProcessSet::default()
     };
-    for postgres in [&hangs, &standby(200)] {
+    for postgres in [&unresponsive, &standby(200)] {
         let action = acts(&state, postgres, &armed(Some(Epoch(1))), None);
         assert!(matches!(action, Action::Fence { .. }), "{action:?}");
         let action = acts(&state, postgres, &armed(None), None);

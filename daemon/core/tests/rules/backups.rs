@@ -1,4 +1,5 @@
-//! Backups on a schedule: each moment once, one at a time, by a member that can, whoever leads.
+//! Scheduled backups: once per scheduled time, one at a time, on a capable member, across leader
+//! changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +26,7 @@ const HOUR: u64 = 3_600_000;
 /// 2026-11-23 06:00:00 UTC.
 const NOW: u64 = 1_795_413_600_000;
 
-/// A cluster, its leader and its clock.
+/// A cluster with its leader and wall clock.
 struct Night {
     look: Look,
     leader: NodeId,
@@ -33,14 +34,14 @@ struct Night {
     index: u64,
 }
 
-/// Long enough for a report of everybody.
+/// Long enough for every member to have reported.
 const HEARD: Duration = Duration::from_secs(5);
 
 impl Night {
     fn new(schedule: &str) -> Night {
-        let mut look = Look::new();
+        let mut fixture = Look::new();
         for member in ["a", "b", "c"] {
-            let report = look.report(member);
+            let report = fixture.report(member);
             report.health.has_repository = true;
             report.health.reads_repository = true;
             report.daemon_start = format!("{member}-1");
@@ -51,14 +52,14 @@ impl Night {
                 });
             }
         }
-        let mut night = Night {
-            look,
+        let mut cluster = Night {
+            look: fixture,
             leader: NodeId(1),
             now: NOW,
             index: 100,
         };
-        assert!(night.set(schedule).is_ok());
-        night
+        assert!(cluster.set(schedule).is_ok());
+        cluster
     }
 
     fn state(&self) -> &ClusterState {
@@ -67,7 +68,7 @@ impl Night {
 
     fn set(&mut self, schedule: &str) -> Result<Applied, Rejected> {
         let change = SettingsChange {
-            backup_schedule: Some(schedule.parse().expect("a schedule")),
+            backup_schedule: Some(schedule.parse().expect("valid schedule")),
             ..SettingsChange::default()
         };
         self.commit(Command::ChangeSettings {
@@ -87,7 +88,7 @@ impl Night {
         let before = self.look.state.clone();
         let done = apply(&mut self.look.state, self.index, &stamp);
         if done.is_err() {
-            assert_eq!(self.look.state, before, "a refused command changes nothing");
+            assert_eq!(self.look.state, before, "a rejected command must not change the state");
         }
         done
     }
@@ -107,26 +108,26 @@ impl Night {
         self.judge(SILENCE_LIMIT) == Verdict::Pass
     }
 
-    /// What is due begins; who takes it.
+    /// Begins the run that is due and returns the member that takes it.
     fn begins(&mut self) -> MemberName {
         let new_leader = self.judge(Duration::from_millis(100));
-        assert_eq!(new_leader, Verdict::Pass, "not before all were heard");
+        assert_eq!(new_leader, Verdict::Pass, "a new leader waits for all reports");
         let verdict = self.judge(HEARD);
         let Verdict::Propose(command, Reason::BackupDue(taker)) = verdict else {
-            panic!("nothing begins: {verdict:?}");
+            panic!("expected a run to begin: {verdict:?}");
         };
         assert_eq!(self.commit(*command.clone()), Ok(Applied::Changed));
         assert!(
             self.commit(*command).is_err(),
-            "another leader proposes the same: refused"
+            "a duplicate proposal must be rejected"
         );
         taker
     }
 
     fn change(&mut self, key: &str, value: &str) {
-        let one = RecoverySetting::read(key, value).expect("a key");
+        let one = RecoverySetting::read(key, value).expect("known key");
         let change = SettingsChange {
-            recovery: vec![one.expect("a value")],
+            recovery: vec![one.expect("valid value")],
             ..SettingsChange::default()
         };
         let done = self.commit(Command::ChangeSettings {
@@ -139,8 +140,8 @@ impl Night {
 
     fn objective(&self, name: &str, recoverable: Option<u64>) -> Objective {
         let all = objectives(self.state(), recoverable, self.now);
-        let found = all.into_iter().find(|it| it.name == name);
-        found.expect("an objective of this name")
+        let found = all.into_iter().find(|objective| objective.name == name);
+        found.expect("known objective")
     }
 
     fn end(&mut self, outcome: BackupOutcome) -> Result<Applied, Rejected> {
@@ -150,13 +151,13 @@ impl Night {
             member,
             outcome: outcome.clone(),
         };
-        assert!(self.commit(end(name("a"))).is_err(), "it is not a's");
+        assert!(self.commit(end(name("a"))).is_err(), "only the taker may end a run");
         self.commit(end(run.taker.clone()))
     }
 
     fn fails(&mut self) {
-        let why = "no room".to_owned();
-        let done = self.end(BackupOutcome::Failed { why });
+        let message = "no disk space".to_owned();
+        let done = self.end(BackupOutcome::Failed { why: message });
         assert_eq!(done, Ok(Applied::Changed));
     }
 
@@ -174,162 +175,162 @@ fn stored() -> BackupOutcome {
 
 #[test]
 fn the_first_is_taken_at_once_and_each_moment_once_whoever_leads() {
-    let mut night = Night::new("daily 02:00");
-    assert_eq!(night.begins(), name("c"), "a standby that does not lead");
-    assert!(night.is_quiet(), "one at a time");
-    night.leader = NodeId(2);
-    night.now += 20 * HOUR;
+    let mut cluster = Night::new("daily 02:00");
+    assert_eq!(cluster.begins(), name("c"), "prefers a standby that is not the leader");
+    assert!(cluster.is_quiet(), "one at a time");
+    cluster.leader = NodeId(2);
+    cluster.now += 20 * HOUR;
     assert!(
-        night.is_quiet(),
-        "the next moment waits for the end of this one"
+        cluster.is_quiet(),
+        "the next run waits for this one to end"
     );
-    night.now -= 20 * HOUR;
-    night.is_stored();
-    assert_eq!(night.end(stored()), Ok(Applied::Unchanged), "told twice");
-    assert!(night.is_quiet(), "its moment is taken care of");
-    night.now = NOW + 20 * HOUR - 1;
-    assert!(night.is_quiet());
-    night.now += 1;
-    assert_eq!(night.begins(), name("b"), "another leads now");
-    let runs = &night.state().backup_runs;
+    cluster.now -= 20 * HOUR;
+    cluster.is_stored();
+    assert_eq!(cluster.end(stored()), Ok(Applied::Unchanged), "duplicate report");
+    assert!(cluster.is_quiet(), "this scheduled time is done");
+    cluster.now = NOW + 20 * HOUR - 1;
+    assert!(cluster.is_quiet());
+    cluster.now += 1;
+    assert_eq!(cluster.begins(), name("b"), "the leader has changed");
+    let runs = &cluster.state().backup_runs;
     assert_eq!(runs[1].due_unix_ms - runs[0].due_unix_ms, 24 * HOUR);
 }
 
 #[test]
 fn missed_moments_are_made_up_for_once() {
-    let mut night = Night::new("every 1h");
-    night.begins();
-    night.is_stored();
-    night.now += 10 * HOUR + 1;
-    night.begins();
-    night.is_stored();
-    assert!(night.is_quiet(), "ten were missed and one is taken");
-    night.now += HOUR;
-    night.begins();
+    let mut cluster = Night::new("every 1h");
+    cluster.begins();
+    cluster.is_stored();
+    cluster.now += 10 * HOUR + 1;
+    cluster.begins();
+    cluster.is_stored();
+    assert!(cluster.is_quiet(), "ten missed runs are replaced by one");
+    cluster.now += HOUR;
+    cluster.begins();
 }
 
 #[test]
 fn of_moments_of_cron_that_were_missed_only_the_newest_is_made_up_for() {
     // NOW is a Monday, 06:00.
-    let mut night = Night::new("30 2 * * mon-fri");
-    night.begins();
-    night.is_stored();
-    // Nobody led from Tuesday to Saturday.
-    night.now = NOW + 5 * 24 * HOUR;
-    night.begins();
-    night.is_stored();
+    let mut cluster = Night::new("30 2 * * mon-fri");
+    cluster.begins();
+    cluster.is_stored();
+    // There was no leader from Tuesday to Saturday.
+    cluster.now = NOW + 5 * 24 * HOUR;
+    cluster.begins();
+    cluster.is_stored();
     let friday = NOW + 4 * 24 * HOUR - 7 * HOUR / 2;
-    let runs = &night.state().backup_runs;
-    assert_eq!(runs.len(), 2, "four were missed and one is taken");
+    let runs = &cluster.state().backup_runs;
+    assert_eq!(runs.len(), 2, "four missed runs are replaced by one");
     assert_eq!(runs[1].due_unix_ms, friday);
     let monday = friday + 3 * 24 * HOUR;
-    night.now = monday - 1;
-    assert!(night.is_quiet(), "no weekend");
-    night.now = monday;
-    night.begins();
+    cluster.now = monday - 1;
+    assert!(cluster.is_quiet(), "no runs on the weekend");
+    cluster.now = monday;
+    cluster.begins();
 }
 
 #[test]
 fn a_clock_that_goes_back_repeats_nothing() {
-    let mut night = Night::new("0 * * * *");
-    night.begins();
-    night.is_stored();
-    night.now -= HOUR;
-    assert!(night.is_quiet(), "its moment is the newest taken care of");
-    night.now += HOUR;
-    assert!(night.is_quiet());
-    night.now += HOUR;
-    night.begins();
+    let mut cluster = Night::new("0 * * * *");
+    cluster.begins();
+    cluster.is_stored();
+    cluster.now -= HOUR;
+    assert!(cluster.is_quiet(), "a later scheduled time is already done");
+    cluster.now += HOUR;
+    assert!(cluster.is_quiet());
+    cluster.now += HOUR;
+    cluster.begins();
 }
 
 #[test]
 fn a_failed_one_is_tried_again_a_few_times_and_then_with_the_next_moment() {
-    let mut night = Night::new("daily 02:00");
+    let mut cluster = Night::new("daily 02:00");
     let retry = u64::try_from(RETRY_AFTER.as_millis()).expect("short");
     for attempt in 1..=ATTEMPTS {
-        night.begins();
+        cluster.begins();
         assert_eq!(
-            night.state().backup_runs.last().expect("one").attempt,
+            cluster.state().backup_runs.last().expect("one").attempt,
             attempt
         );
-        night.fails();
-        night.now += retry - 1;
-        assert!(night.is_quiet(), "too early");
-        night.now += 1;
+        cluster.fails();
+        cluster.now += retry - 1;
+        assert!(cluster.is_quiet(), "too early");
+        cluster.now += 1;
     }
-    assert!(night.is_quiet(), "it is given up");
-    night.now += 24 * HOUR;
-    night.begins();
-    assert_eq!(night.state().backup_runs.last().expect("one").attempt, 1);
+    assert!(cluster.is_quiet(), "no attempts are left");
+    cluster.now += 24 * HOUR;
+    cluster.begins();
+    assert_eq!(cluster.state().backup_runs.last().expect("one").attempt, 1);
 }
 
 #[test]
 fn one_across_a_change_of_the_primary_does_not_count() {
-    let mut night = Night::new("daily 02:00");
-    night.begins();
-    let state = &mut night.look.state;
+    let mut cluster = Night::new("daily 02:00");
+    cluster.begins();
+    let state = &mut cluster.look.state;
     revoke(state);
     let sealed = vec![seal("b", 2, 200), seal("c", 2, 200)];
     let next = grant(state, "b", rule(2, 2, 1, &["c"]), sealed);
     assert_eq!(put(state, next), Ok(Applied::Changed));
-    night.is_stored();
-    let run = night.state().backup_runs.last().expect("one");
+    cluster.is_stored();
+    let run = cluster.state().backup_runs.last().expect("one");
     assert_eq!(run.failed_at(), Some(NOW));
-    assert!(night.state().stored_backup().is_none());
-    assert!(night.is_quiet(), "nobody is promoted yet");
+    assert!(cluster.state().stored_backup().is_none());
+    assert!(cluster.is_quiet(), "there is no primary yet");
 }
 
 #[test]
 fn a_taker_that_is_gone_gives_it_up_after_a_while_and_not_before() {
-    let mut night = Night::new("daily 02:00");
-    let taker = night.begins();
-    night.look.reports.remove(&taker);
-    let early = night.judge(SILENCE_LIMIT - Duration::from_millis(1));
+    let mut cluster = Night::new("daily 02:00");
+    let taker = cluster.begins();
+    cluster.look.reports.remove(&taker);
+    let early = cluster.judge(SILENCE_LIMIT - Duration::from_millis(1));
     assert_eq!(early, Verdict::Pass);
-    let Verdict::Propose(command, reason) = night.judge(SILENCE_LIMIT) else {
-        panic!("nothing is proposed");
+    let Verdict::Propose(command, reason) = cluster.judge(SILENCE_LIMIT) else {
+        panic!("expected a proposal");
     };
     assert_eq!(reason, Reason::BackupVoid(taker));
-    assert_eq!(night.commit(*command), Ok(Applied::Changed));
-    assert!(night.end(stored()).is_err(), "too late");
-    night.now += u64::try_from(RETRY_AFTER.as_millis()).expect("short");
+    assert_eq!(cluster.commit(*command), Ok(Applied::Changed));
+    assert!(cluster.end(stored()).is_err(), "too late");
+    cluster.now += u64::try_from(RETRY_AFTER.as_millis()).expect("short");
     assert_eq!(
-        night.begins(),
+        cluster.begins(),
         name("b"),
-        "the other standby, although it leads"
+        "uses the other standby, although it is the leader"
     );
 }
 
 #[test]
 fn nobody_is_named_who_cannot_and_the_reason_is_told() {
-    let mut night = Night::new("daily 02:00");
+    let mut cluster = Night::new("daily 02:00");
     for standby in ["b", "c"] {
-        night.look.report(standby).health.has_repository = false;
+        cluster.look.report(standby).health.has_repository = false;
     }
-    let Verdict::Propose(_, reason) = night.judge(HEARD) else {
-        panic!("the primary can");
+    let Verdict::Propose(_, reason) = cluster.judge(HEARD) else {
+        panic!("expected the primary to take the backup");
     };
     assert_eq!(reason, Reason::BackupDue(name("a")));
-    night.look.report("a").health.has_repository = false;
-    let Verdict::Wait(Reason::BackupWaits(why)) = night.judge(HEARD) else {
-        panic!("somebody is named");
+    cluster.look.report("a").health.has_repository = false;
+    let Verdict::Wait(Reason::BackupWaits(message)) = cluster.judge(HEARD) else {
+        panic!("expected the backup to wait");
     };
-    assert!(why.contains("[backup]"), "{why}");
+    assert!(message.contains("[backup]"), "{message}");
 }
 
 #[test]
 fn nothing_begins_while_paused_or_without_a_schedule() {
-    let mut night = Night::new("daily 02:00");
+    let mut cluster = Night::new("daily 02:00");
     let by = "a test".to_owned();
     assert_eq!(
-        night.commit(Command::Pause { by: by.clone() }),
+        cluster.commit(Command::Pause { by: by.clone() }),
         Ok(Applied::Changed)
     );
-    assert!(night.is_quiet());
-    assert_eq!(night.commit(Command::Resume { by }), Ok(Applied::Changed));
-    assert!(!night.is_quiet());
-    assert_eq!(night.set("off"), Ok(Applied::Changed));
-    assert!(night.is_quiet());
+    assert!(cluster.is_quiet());
+    assert_eq!(cluster.commit(Command::Resume { by }), Ok(Applied::Changed));
+    assert!(!cluster.is_quiet());
+    assert_eq!(cluster.set("off"), Ok(Applied::Changed));
+    assert!(cluster.is_quiet());
     let begin = Command::BeginBackup {
         what: RunKind::Backup,
         due_unix_ms: NOW,
@@ -337,23 +338,23 @@ fn nothing_begins_while_paused_or_without_a_schedule() {
         daemon_start: String::new(),
     };
     assert!(
-        night.commit(begin).is_err(),
-        "decided before it was switched off"
+        cluster.commit(begin).is_err(),
+        "proposed before the schedule was disabled"
     );
 }
 
 #[test]
 fn the_newest_stored_one_is_remembered_however_many_fail() {
-    let mut night = Night::new("every 1h");
-    night.begins();
-    night.is_stored();
+    let mut cluster = Night::new("every 1h");
+    cluster.begins();
+    cluster.is_stored();
     for _ in 0..2 * RUNS_KEPT {
-        night.now += HOUR;
-        night.begins();
-        night.fails();
+        cluster.now += HOUR;
+        cluster.begins();
+        cluster.fails();
     }
-    assert_eq!(night.state().backup_runs.len(), RUNS_KEPT);
-    let kept = night.state().stored_backup().expect("remembered");
+    assert_eq!(cluster.state().backup_runs.len(), RUNS_KEPT);
+    let kept = cluster.state().stored_backup().expect("remembered");
     assert_eq!(kept.due_unix_ms, NOW);
 }
 
@@ -375,20 +376,20 @@ fn verified(verdict: backup_run::Verdict) -> BackupOutcome {
 
 #[test]
 fn nothing_is_proven_before_the_first_backup_and_a_backup_and_a_proof_go_side_by_side() {
-    let mut night = Night::new("every 1h");
-    night.change("verify_schedule", "0 5 * * *");
-    assert_eq!(night.begins(), name("c"));
-    assert!(night.is_quiet(), "there is nothing to prove yet");
-    night.is_stored();
-    night.begins();
-    assert!(night.state().open_run(RunKind::Verify).is_some());
-    assert!(night.end(stored()).is_err(), "that is not how a proof ends");
-    assert!(night.is_quiet());
-    night.now += HOUR;
-    night.begins();
-    assert!(night.state().open_run(RunKind::Backup).is_some());
-    assert!(night.state().open_run(RunKind::Verify).is_some());
-    assert!(night.is_quiet(), "one of a kind");
+    let mut cluster = Night::new("every 1h");
+    cluster.change("verify_schedule", "0 5 * * *");
+    assert_eq!(cluster.begins(), name("c"));
+    assert!(cluster.is_quiet(), "there is no backup to verify yet");
+    cluster.is_stored();
+    cluster.begins();
+    assert!(cluster.state().open_run(RunKind::Verify).is_some());
+    assert!(cluster.end(stored()).is_err(), "a verification cannot end as a stored backup");
+    assert!(cluster.is_quiet());
+    cluster.now += HOUR;
+    cluster.begins();
+    assert!(cluster.state().open_run(RunKind::Backup).is_some());
+    assert!(cluster.state().open_run(RunKind::Verify).is_some());
+    assert!(cluster.is_quiet(), "one run per kind");
 }
 
 #[test]
@@ -398,15 +399,15 @@ fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its
         (backup_run::Verdict::TimedOut, 1),
         (backup_run::Verdict::Successful, 1),
     ] {
-        let mut night = Night::new("off");
-        night.change("verify_schedule", "daily 02:00");
+        let mut cluster = Night::new("off");
+        cluster.change("verify_schedule", "daily 02:00");
         for _ in 0..attempts {
-            night.begins();
-            assert_eq!(night.end(verified(verdict)), Ok(Applied::Changed));
-            night.now += u64::try_from(RETRY_AFTER.as_millis()).expect("short");
+            cluster.begins();
+            assert_eq!(cluster.end(verified(verdict)), Ok(Applied::Changed));
+            cluster.now += u64::try_from(RETRY_AFTER.as_millis()).expect("short");
         }
-        assert!(night.is_quiet(), "{verdict:?}");
-        let last = night.state().history.last().expect("a line").clone();
+        assert!(cluster.is_quiet(), "{verdict:?}");
+        let last = cluster.state().history.last().expect("history entry").clone();
         let is_good = verdict == backup_run::Verdict::Successful;
         let what = if is_good {
             "verify-completed"
@@ -421,103 +422,103 @@ fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its
 
 #[test]
 fn who_cannot_read_the_repository_takes_backups_and_proves_and_prunes_nothing() {
-    let mut night = Night::new("off");
-    night.change("prune_schedule", "daily 02:00");
-    night.look.report("c").health.reads_repository = false;
-    assert_eq!(night.begins(), name("b"));
+    let mut cluster = Night::new("off");
+    cluster.change("prune_schedule", "daily 02:00");
+    cluster.look.report("c").health.reads_repository = false;
+    assert_eq!(cluster.begins(), name("b"));
     let pruned = BackupOutcome::Pruned {
-        what: "nothing went".to_owned(),
+        what: "nothing deleted".to_owned(),
     };
-    assert_eq!(night.end(pruned), Ok(Applied::Changed));
-    assert!(night.is_quiet());
-    night.now += 24 * HOUR;
+    assert_eq!(cluster.end(pruned), Ok(Applied::Changed));
+    assert!(cluster.is_quiet());
+    cluster.now += 24 * HOUR;
     for member in ["a", "b"] {
-        night.look.report(member).health.reads_repository = false;
+        cluster.look.report(member).health.reads_repository = false;
     }
-    let Verdict::Wait(Reason::BackupWaits(why)) = night.judge(HEARD) else {
-        panic!("somebody is named: {:?}", night.judge(HEARD));
+    let Verdict::Wait(Reason::BackupWaits(message)) = cluster.judge(HEARD) else {
+        panic!("expected the prune to wait: {:?}", cluster.judge(HEARD));
     };
     assert!(
-        why.contains("prune_schedule") && why.contains("identity"),
-        "{why}"
+        message.contains("prune_schedule") && message.contains("identity"),
+        "{message}"
     );
-    assert_eq!(night.set("every 1h"), Ok(Applied::Changed));
-    assert_eq!(night.begins(), name("c"), "what waits holds up nobody");
+    assert_eq!(cluster.set("every 1h"), Ok(Applied::Changed));
+    assert_eq!(cluster.begins(), name("c"), "a waiting prune does not block backups");
 }
 
 #[test]
 fn ages_are_breached_from_the_beginning_and_from_a_moment_on() {
-    let mut night = Night::new("every 1h");
-    assert_eq!(night.objective("backup-age", None).verdict, Kept::NotSet);
-    night.change("backup_age", "2h");
-    night.change("verification_age", "25h");
+    let mut cluster = Night::new("every 1h");
+    assert_eq!(cluster.objective("backup-age", None).verdict, Kept::NotSet);
+    cluster.change("backup_age", "2h");
+    cluster.change("verification_age", "25h");
     for name in ["backup-age", "verification-age"] {
-        let missing = night.objective(name, None);
+        let missing = cluster.objective(name, None);
         assert_eq!(
             (missing.verdict, missing.measured_ms),
             (Kept::Breached, None)
         );
-        assert_eq!(missing.since_unix_ms, None, "it never was kept");
+        assert_eq!(missing.since_unix_ms, None, "the objective was never met");
     }
-    night.begins();
-    night.is_stored();
-    night.now += 2 * HOUR;
-    assert_eq!(night.objective("backup-age", None).verdict, Kept::Ok);
-    night.now += 1;
-    let late = night.objective("backup-age", None);
+    cluster.begins();
+    cluster.is_stored();
+    cluster.now += 2 * HOUR;
+    assert_eq!(cluster.objective("backup-age", None).verdict, Kept::Ok);
+    cluster.now += 1;
+    let late = cluster.objective("backup-age", None);
     assert_eq!(
         (late.verdict, late.measured_ms),
         (Kept::Breached, Some(2 * HOUR + 1))
     );
-    assert_eq!(late.since_unix_ms, Some(night.now - 1));
+    assert_eq!(late.since_unix_ms, Some(cluster.now - 1));
     assert_eq!(late.of, "one");
-    night.change("verify_schedule", "daily 02:00");
-    while night.state().open_run(RunKind::Verify).is_none() {
-        night.begins();
-        if night.state().open_run(RunKind::Verify).is_none() {
-            night.is_stored();
+    cluster.change("verify_schedule", "daily 02:00");
+    while cluster.state().open_run(RunKind::Verify).is_none() {
+        cluster.begins();
+        if cluster.state().open_run(RunKind::Verify).is_none() {
+            cluster.is_stored();
         }
     }
-    let done = night.end(verified(backup_run::Verdict::Failed));
+    let done = cluster.end(verified(backup_run::Verdict::Failed));
     assert_eq!(done, Ok(Applied::Changed));
-    let unproven = night.objective("verification-age", None);
+    let unverified = cluster.objective("verification-age", None);
     assert_eq!(
-        unproven.verdict,
+        unverified.verdict,
         Kept::Breached,
-        "a failed one proves nothing"
+        "a failed verification does not count"
     );
 }
 
 #[test]
 fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
-    let mut night = Night::new("off");
-    night.change("rto", "10s");
-    night.change("rpo", "90s");
+    let mut cluster = Night::new("off");
+    cluster.change("rto", "10s");
+    cluster.change("rpo", "90s");
     for name in ["rto-failover", "rto-restore", "rpo-archive"] {
         assert_eq!(
-            night.objective(name, None).verdict,
+            cluster.objective(name, None).verdict,
             Kept::NotMeasured,
             "{name}"
         );
     }
-    let now = night.now;
+    let now = cluster.now;
     assert_eq!(
-        night.objective("rpo-archive", Some(now - 90_000)).verdict,
+        cluster.objective("rpo-archive", Some(now - 90_000)).verdict,
         Kept::Ok
     );
-    let late = night.objective("rpo-archive", Some(now - 90_001));
+    let late = cluster.objective("rpo-archive", Some(now - 90_001));
     assert_eq!(late.verdict, Kept::Breached);
     assert_eq!(late.since_unix_ms, Some(now - 1));
-    night.change("verify_schedule", "daily 02:00");
-    night.begins();
-    let done = night.end(verified(backup_run::Verdict::Successful));
+    cluster.change("verify_schedule", "daily 02:00");
+    cluster.begins();
+    let done = cluster.end(verified(backup_run::Verdict::Successful));
     assert_eq!(done, Ok(Applied::Changed));
-    let slow = night.objective("rto-restore", None);
+    let slow = cluster.objective("rto-restore", None);
     assert_eq!(
         (slow.verdict, slow.measured_ms),
         (Kept::Breached, Some(20_000))
     );
-    assert_eq!(slow.since_unix_ms, Some(night.now), "when it was measured");
+    assert_eq!(slow.since_unix_ms, Some(cluster.now), "breached since the measurement");
     let entry = |what: &str, at_unix_ms| HistoryEntry {
         index: 1,
         at_unix_ms,
@@ -528,26 +529,26 @@ fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
         lsn: None,
         reason: String::new(),
     };
-    let history = &mut night.look.state.history;
+    let history = &mut cluster.look.state.history;
     history.push(entry("revoked", NOW));
     history.push(entry("granted", NOW + 3_000));
     history.push(entry("activated", NOW + 4_000));
-    let failover = night.objective("rto-failover", None);
+    let failover = cluster.objective("rto-failover", None);
     assert_eq!(
         (failover.verdict, failover.measured_ms),
         (Kept::Ok, Some(4_000))
     );
     assert_eq!(failover.at_unix_ms, Some(NOW + 4_000));
-    // A planned hand-over is none.
-    let history = &mut night.look.state.history;
+    // A switchover does not count as a failover.
+    let history = &mut cluster.look.state.history;
     history.push(entry("released", NOW + 10_000));
     history.push(entry("activated", NOW + 60_000));
-    assert_eq!(night.objective("rto-failover", None), failover);
+    assert_eq!(cluster.objective("rto-failover", None), failover);
 }
 
 #[test]
 fn the_catalogue_learns_what_is_new_and_what_is_gone() {
-    let mut night = Night::new("off");
+    let mut cluster = Night::new("off");
     let backup = |number: i64| CataloguedBackup {
         id: format!("{number}"),
         member: name("a"),
@@ -561,19 +562,19 @@ fn the_catalogue_learns_what_is_new_and_what_is_gone() {
         kind: "full".to_owned(),
         builds_on: Vec::new(),
     };
-    let mut tell = |stored: Vec<i64>, gone: &[&str]| {
-        let done = night.commit(Command::TellBackups {
+    let mut record = |stored: Vec<i64>, gone: &[&str]| {
+        let done = cluster.commit(Command::TellBackups {
             stored: stored.into_iter().map(backup).collect(),
-            gone: gone.iter().map(|it| (*it).to_owned()).collect(),
+            gone: gone.iter().map(|id| (*id).to_owned()).collect(),
         });
-        let known = night.state().catalogue.iter();
-        let known: Vec<i64> = known.map(|it| it.ended_unix_ms).collect();
-        (done.expect("never refused"), known)
+        let known = cluster.state().catalogue.iter();
+        let known: Vec<i64> = known.map(|entry| entry.ended_unix_ms).collect();
+        (done.expect("never rejected"), known)
     };
-    assert_eq!(tell(vec![3, 1], &[]), (Applied::Changed, vec![1, 3]));
-    assert_eq!(tell(vec![3], &["7"]), (Applied::Unchanged, vec![1, 3]));
-    assert_eq!(tell(vec![2], &["1"]), (Applied::Changed, vec![2, 3]));
+    assert_eq!(record(vec![3, 1], &[]), (Applied::Changed, vec![1, 3]));
+    assert_eq!(record(vec![3], &["7"]), (Applied::Unchanged, vec![1, 3]));
+    assert_eq!(record(vec![2], &["1"]), (Applied::Changed, vec![2, 3]));
     // The newest are kept.
-    let (_, known) = tell((10..).take(BACKUPS_KEPT).collect(), &[]);
+    let (_, known) = record((10..).take(BACKUPS_KEPT).collect(), &[]);
     assert_eq!((known.len(), known[0]), (BACKUPS_KEPT, 10));
 }

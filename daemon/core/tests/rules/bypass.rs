@@ -1,4 +1,5 @@
-//! Commits that did not wait as the mode promises: told once, of this primary, not too often.
+//! Commits that bypassed synchronous replication are recorded once, for the current primary, at a
+//! limited rate.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +26,10 @@ struct Watch {
 
 impl Watch {
     fn new() -> Watch {
-        let mut look = Look::new();
-        look.report("a").health.commits_watched = true;
+        let mut fixture = Look::new();
+        fixture.report("a").health.commits_watched = true;
         let (now, index) = (NOW, 100);
-        Watch { look, now, index }
+        Watch { look: fixture, now, index }
     }
 
     fn health(&mut self) -> &mut Health {
@@ -45,20 +46,20 @@ impl Watch {
         })
     }
 
-    /// What is told now; the new lines of the history.
+    /// Commits the pending record and returns the new history entries.
     fn told(&mut self) -> Vec<(String, String)> {
         let before = self.look.state.history.len();
         let verdict = self.judge();
         let Verdict::Propose(command, Reason::CommitsBypassed(primary)) = verdict else {
-            panic!("nothing is told: {verdict:?}");
+            panic!("expected a record: {verdict:?}");
         };
         assert_eq!(primary, name("a"));
         self.commit(*command);
-        assert_eq!(self.judge(), Verdict::Pass, "told once");
+        assert_eq!(self.judge(), Verdict::Pass, "recorded only once");
         let new = &self.look.state.history[before..];
-        let line = |it: &cluster_core::model::state::HistoryEntry| {
-            assert_eq!(it.member, Some(name("a")));
-            (it.what.clone(), it.reason.clone())
+        let line = |entry: &cluster_core::model::state::HistoryEntry| {
+            assert_eq!(entry.member, Some(name("a")));
+            (entry.what.clone(), entry.reason.clone())
         };
         new.iter().map(line).collect()
     }
@@ -75,89 +76,89 @@ impl Watch {
     }
 
     fn later(&mut self) {
-        self.now += u64::try_from(EVERY.as_millis()).expect("it fits");
+        self.now += u64::try_from(EVERY.as_millis()).expect("fits in u64");
     }
 }
 
 #[test]
 fn an_override_is_told_and_its_end_too() {
-    let mut watch = Watch::new();
-    assert_eq!(watch.judge(), Verdict::Pass, "nothing to tell");
-    watch.health().commit_overrides = vec![OVERRIDE.to_owned()];
-    let told = watch.told();
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert_eq!(told[0].0, "commits-overridden");
-    assert!(told[0].1.contains(OVERRIDE), "{told:?}");
+    let mut cluster = Watch::new();
+    assert_eq!(cluster.judge(), Verdict::Pass, "nothing to record");
+    cluster.health().commit_overrides = vec![OVERRIDE.to_owned()];
+    let entries = cluster.told();
+    assert_eq!(entries.len(), 1, "{entries:?}");
+    assert_eq!(entries[0].0, "commits-overridden");
+    assert!(entries[0].1.contains(OVERRIDE), "{entries:?}");
 
-    watch.health().commit_overrides.clear();
-    assert_eq!(watch.judge(), Verdict::Pass, "not within the minute");
-    watch.later();
-    let told = watch.told();
-    assert!(told[0].1.contains("waits again"), "{told:?}");
-    watch.later();
-    assert_eq!(watch.judge(), Verdict::Pass);
+    cluster.health().commit_overrides.clear();
+    assert_eq!(cluster.judge(), Verdict::Pass, "rate-limited to once per minute");
+    cluster.later();
+    let entries = cluster.told();
+    assert!(entries[0].1.contains("waits again"), "{entries:?}");
+    cluster.later();
+    assert_eq!(cluster.judge(), Verdict::Pass);
 }
 
 #[test]
 fn counters_are_told_by_what_was_added_and_begin_anew_with_the_daemon() {
-    let mut watch = Watch::new();
-    watch.health().cancelled_waits = 3;
-    watch.health().strangers_ended = 1;
-    let told = watch.told();
-    assert!(told[0].1.starts_with("3 commits"), "{told:?}");
-    assert!(told[1].1.starts_with("1 connections"), "{told:?}");
+    let mut cluster = Watch::new();
+    cluster.health().cancelled_waits = 3;
+    cluster.health().strangers_ended = 1;
+    let entries = cluster.told();
+    assert!(entries[0].1.starts_with("3 commits"), "{entries:?}");
+    assert!(entries[1].1.starts_with("1 connections"), "{entries:?}");
 
-    watch.later();
-    watch.health().cancelled_waits = 5;
-    let told = watch.told();
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert!(told[0].1.starts_with("2 commits"), "{told:?}");
+    cluster.later();
+    cluster.health().cancelled_waits = 5;
+    let entries = cluster.told();
+    assert_eq!(entries.len(), 1, "{entries:?}");
+    assert!(entries[0].1.starts_with("2 commits"), "{entries:?}");
 
-    watch.later();
-    watch.look.report("a").daemon_start = "another life".to_owned();
-    watch.health().cancelled_waits = 1;
-    watch.health().strangers_ended = 0;
-    let told = watch.told();
-    assert!(told[0].1.starts_with("1 commits"), "{told:?}");
+    cluster.later();
+    cluster.look.report("a").daemon_start = "second start".to_owned();
+    cluster.health().cancelled_waits = 1;
+    cluster.health().strangers_ended = 0;
+    let entries = cluster.told();
+    assert!(entries[0].1.starts_with("1 commits"), "{entries:?}");
 }
 
 #[test]
 fn what_was_not_looked_at_says_nothing() {
-    let mut watch = Watch::new();
-    watch.health().commit_overrides = vec![OVERRIDE.to_owned()];
-    watch.told();
-    watch.later();
-    // A daemon that has just begun knows of no override yet.
-    watch.look.report("a").daemon_start = "another life".to_owned();
-    watch.health().commit_overrides.clear();
-    watch.health().commits_watched = false;
-    assert_eq!(watch.judge(), Verdict::Pass);
+    let mut cluster = Watch::new();
+    cluster.health().commit_overrides = vec![OVERRIDE.to_owned()];
+    cluster.told();
+    cluster.later();
+    // A daemon that has just started has not checked for overrides yet.
+    cluster.look.report("a").daemon_start = "second start".to_owned();
+    cluster.health().commit_overrides.clear();
+    cluster.health().commits_watched = false;
+    assert_eq!(cluster.judge(), Verdict::Pass);
 }
 
 #[test]
 fn of_another_than_the_primary_nothing_is_told() {
-    let mut watch = Watch::new();
-    watch.health().cancelled_waits = 1;
-    let Verdict::Propose(command, _) = watch.judge() else {
-        panic!("it is news");
+    let mut cluster = Watch::new();
+    cluster.health().cancelled_waits = 1;
+    let Verdict::Propose(command, _) = cluster.judge() else {
+        panic!("expected a proposal");
     };
-    let Command::TellBypass(mut told) = *command else {
-        panic!("another command");
+    let Command::TellBypass(mut record) = *command else {
+        panic!("unexpected command");
     };
-    told.member = name("b");
+    record.member = name("b");
     let stamp = Stamp {
         version: 1,
         at_unix_ms: NOW,
-        command: Command::TellBypass(told),
+        command: Command::TellBypass(record),
     };
-    let before = watch.look.state.clone();
-    assert!(apply(&mut watch.look.state, 101, &stamp).is_err());
-    assert_eq!(watch.look.state, before);
+    let before = cluster.look.state.clone();
+    assert!(apply(&mut cluster.look.state, 101, &stamp).is_err());
+    assert_eq!(cluster.look.state, before);
 }
 
 #[test]
 fn writes_that_wait_do_not_hold_it_up() {
-    let place = |wanted: &str| RULES.iter().position(|rule| rule.name == wanted);
-    assert!(place("commits-bypassed") < place("writes-wait"));
-    assert!(place("commits-bypassed").is_some());
+    let position = |wanted: &str| RULES.iter().position(|rule| rule.name == wanted);
+    assert!(position("commits-bypassed") < position("writes-wait"));
+    assert!(position("commits-bypassed").is_some());
 }

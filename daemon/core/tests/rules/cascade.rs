@@ -1,4 +1,4 @@
-//! A standby that streams from another one.
+//! Cascading replication.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::cluster::{name, serving};
 use crate::decisions::{Look, standby};
 use crate::room::member_b;
 
-/// A standby in this epoch; none: it streams nothing from there.
+/// Returns a standby that is attached to `member` in epoch 1, and may be streaming from it.
 fn follows(member: &str, streams: bool) -> PostgresStatus {
     let mut own = standby(200);
     if let PostgresStatus::Standby(own) = &mut own {
@@ -56,27 +56,27 @@ fn attached_to(verdict: &MemberVerdict) -> Option<String> {
 #[test]
 fn it_streams_from_the_one_its_tag_names_as_long_as_that_one_has_the_primarys_wal() {
     let state = tagged(&[("b", "c")]);
-    let ask = |own: &PostgresStatus, c: PostgresStatus| {
+    let upstream = |own: &PostgresStatus, c: PostgresStatus| {
         attached_to(&member_b(&state, own, None, false, &reports(c)))
     };
     let to_c = Some("c".to_owned());
     let to_a = Some("a".to_owned());
-    assert_eq!(ask(&follows("a", true), follows("a", true)), to_c);
+    assert_eq!(upstream(&follows("a", true), follows("a", true)), to_c);
     assert_eq!(
-        ask(&follows("c", true), follows("a", true)),
+        upstream(&follows("c", true), follows("a", true)),
         None,
-        "it stays"
+        "keeps its upstream"
     );
-    // What gives is good, whatever is heard of it.
-    assert_eq!(ask(&follows("c", true), PostgresStatus::Empty), None);
+    // An upstream that delivers WAL is kept, whatever it reports.
+    assert_eq!(upstream(&follows("c", true), PostgresStatus::Empty), None);
     assert_eq!(
-        ask(&follows("a", true), follows("a", false)),
+        upstream(&follows("a", true), follows("a", false)),
         None,
-        "c has nothing"
+        "c is not streaming"
     );
-    // Both would wait for each other.
-    assert_eq!(ask(&follows("a", true), follows("b", true)), None);
-    assert_eq!(ask(&follows("c", true), follows("b", true)), to_a);
+    // The two would wait for each other.
+    assert_eq!(upstream(&follows("a", true), follows("b", true)), None);
+    assert_eq!(upstream(&follows("c", true), follows("b", true)), to_a);
     let verdict = member_b(
         &state,
         &follows("c", false),
@@ -84,7 +84,7 @@ fn it_streams_from_the_one_its_tag_names_as_long_as_that_one_has_the_primarys_wa
         false,
         &reports(follows("a", true)),
     );
-    assert_eq!(attached_to(&verdict), to_a, "it has tried long enough");
+    assert_eq!(attached_to(&verdict), to_a, "falls back to the primary after the timeout");
     assert_eq!(verdict.reason.code(), "leaves-source");
 }
 
@@ -95,7 +95,7 @@ fn it_confirms_nothing_and_loops_lead_nowhere() {
     assert_eq!(
         state.tags_of(&name("b")).priority(),
         1,
-        "but it may be promoted"
+        "can still be promoted"
     );
     let looped = tagged(&[("b", "c"), ("c", "b")]);
     let verdict = member_b(
@@ -111,12 +111,12 @@ fn it_confirms_nothing_and_loops_lead_nowhere() {
         problems(&state),
         Settings::default().problems_among(&state.kinds())
     );
-    let told = problems(&looped);
+    let found = problems(&looped);
     assert!(
-        told.iter()
-            .any(|it| it.contains("replicatefrom") && it.contains("comes back")),
-        "{told:?}"
+        found.iter()
+            .any(|problem| problem.contains("replicatefrom") && problem.contains("replication cycle")),
+        "{found:?}"
     );
-    let told = problems(&tagged(&[("b", "z")]));
-    assert!(told.iter().any(|it| it.contains("no member z")), "{told:?}");
+    let found = problems(&tagged(&[("b", "z")]));
+    assert!(found.iter().any(|problem| problem.contains("no database member z")), "{found:?}");
 }

@@ -1,4 +1,4 @@
-//! A cluster of three made by commands: what the tests of rules begin with.
+//! Builds the three-member cluster that the rule tests start from.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use cluster_core::model::{
 };
 
 pub fn name(text: &str) -> MemberName {
-    text.parse().expect("a good name")
+    text.parse().expect("valid name")
 }
 
 pub fn set(names: &[&str]) -> BTreeMap<MemberName, Incarnation> {
-    names.iter().map(|it| (name(it), Incarnation(1))).collect()
+    names.iter().map(|member| (name(member), Incarnation(1))).collect()
 }
 
 pub fn commit(state: &mut ClusterState, command: Command) -> Result<Applied, Rejected> {
@@ -29,7 +29,7 @@ pub fn commit(state: &mut ClusterState, command: Command) -> Result<Applied, Rej
     };
     let result = apply(state, 1, &stamp);
     if result.is_err() {
-        assert_eq!(*state, before, "a refused command changes nothing");
+        assert_eq!(*state, before, "a rejected command must not change the state");
     }
     assert_eq!(invariants::check(state), Vec::<String>::new());
     result
@@ -65,7 +65,7 @@ pub fn grant(
     first_rule: Rule,
     sealed: Vec<SealReport>,
 ) -> Grant {
-    let own = sealed.iter().find(|it| it.member == name(member));
+    let own = sealed.iter().find(|report| report.member == name(member));
     let own = own.cloned().unwrap_or_else(|| seal(member, 1, 0));
     Grant {
         epoch: state.epoch().next(),
@@ -120,11 +120,11 @@ pub fn revoke(state: &mut ClusterState) {
     done(state, Command::Revoke { epoch, reason });
 }
 
-/// Members a, b, c; the first data on a; nobody granted yet.
+/// Returns a cluster of a, b and c, bootstrapped on a, with no epoch granted yet.
 pub fn formed(mode: Mode) -> ClusterState {
     let mut state = ClusterState::default();
-    let founder = |(node, it): (usize, &str)| Founder {
-        name: name(it),
+    let founder = |(node, founder_name): (usize, &str)| Founder {
+        name: name(founder_name),
         node: NodeId(node as u64),
         kind: MemberKind::Database,
         peer: String::new(),
@@ -138,7 +138,7 @@ pub fn formed(mode: Mode) -> ClusterState {
         Command::Form {
             identity: Identity {
                 id: ClusterId("x".to_owned()),
-                name: "x".parse().expect("a good name"),
+                name: "x".parse().expect("valid name"),
                 generation: Generation(1),
             },
             members: ["a", "b", "c"]
@@ -165,21 +165,22 @@ pub fn formed(mode: Mode) -> ClusterState {
     state
 }
 
-pub fn describe(state: &mut ClusterState, member: &str, life: u32) {
+pub fn describe(state: &mut ClusterState, member: &str, incarnation: u32) {
     let member = name(member);
     let command = Command::Describe {
         member,
         addresses: Addresses::default(),
         tags: Tags::default(),
-        incarnation: Some(Incarnation(life)),
+        incarnation: Some(Incarnation(incarnation)),
     };
     done(state, command);
 }
 
-/// a serves epoch 1 under rule 1: one of b and c. Everything begins at 0/64.
+/// Returns a cluster in which a is the primary of epoch 1, starting at 0/64, with sync quorum 1:
+/// any one of b and c.
 pub fn serving() -> ClusterState {
     let mut state = formed(Mode::Sync);
-    let sealed = ["a", "b", "c"].map(|it| seal(it, 1, 100)).to_vec();
+    let sealed = ["a", "b", "c"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b", "c"]), sealed);
     assert_eq!(put(&mut state, first), Ok(Applied::Changed));
     done(

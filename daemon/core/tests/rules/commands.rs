@@ -1,4 +1,4 @@
-//! Commands about rules: each refusal has its name, and stored state of earlier builds loads.
+//! Validation of the commands that grant epochs and change sync quorums.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ fn the_old_primary_alone_blocks_its_own_rules_in_the_same_life_only() {
 #[test]
 fn joint_rule_of_an_open_change_must_be_blocked_too() {
     let mut state = formed(Mode::Sync);
-    let sealed = ["a", "b", "c"].map(|it| seal(it, 1, 100)).to_vec();
+    let sealed = ["a", "b", "c"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b"]), sealed);
     assert_eq!(put(&mut state, first), Ok(Applied::Changed));
     let fork = Command::Promoted {
@@ -58,7 +58,8 @@ fn joint_rule_of_an_open_change_must_be_blocked_too() {
     let two = rule(2, 1, 2, &["b", "c"]);
     assert_eq!(propose(&mut state, two), Ok(Applied::Changed));
     revoke(&mut state);
-    // b alone blocks rule 1 and rule 2, not the mixture of both: c alone may have confirmed.
+    // b alone blocks quorums 1 and 2, but not their mixture, under which c alone may have
+    // acknowledged.
     let alone = grant(&state, "b", rule(3, 2, 1, &[]), vec![seal("b", 2, 200)]);
     let missing = vec![name("a"), name("c")];
     assert_eq!(
@@ -73,19 +74,19 @@ fn a_grant_goes_to_nobody_who_is_behind_and_rests_on_no_seal_of_another_time() {
     revoke(&mut state);
     let sealed = vec![seal("b", 2, 200), seal("c", 2, 150)];
     let behind = grant(&state, "c", rule(2, 2, 1, &[]), sealed.clone());
-    let refused = Err(Rejected::BehindBest {
+    let rejected = Err(Rejected::BehindBest {
         member: name("c"),
         best: name("b"),
     });
-    assert_eq!(put(&mut state, behind), refused);
+    assert_eq!(put(&mut state, behind), rejected);
     let mut old = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed.clone());
     old.sealed[1].target = Epoch(1);
-    let refused =
+    let rejected =
         |result| matches!(result, Err(Rejected::BadSeal { member, .. }) if member == name("c"));
-    assert!(refused(put(&mut state, old)));
-    let mut other_life = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed.clone());
-    other_life.sealed[1].incarnation = Incarnation(9);
-    assert!(refused(put(&mut state, other_life)));
+    assert!(rejected(put(&mut state, old)));
+    let mut other_incarnation = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed.clone());
+    other_incarnation.sealed[1].incarnation = Incarnation(9);
+    assert!(rejected(put(&mut state, other_incarnation)));
     let mut elsewhere = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed);
     elsewhere.start = Lsn(201);
     assert!(matches!(
@@ -104,7 +105,7 @@ fn first_rule_names_sealed_members_on_the_line_and_is_no_silent_degrade() {
         put(&mut state, degrades),
         Err(Rejected::BadRule(_))
     ));
-    // Forced: b is taken although a has more, and a is not on the line of b.
+    // A forced failover promotes b although a is ahead, so a is not in b's history.
     let id = RequestId("r".to_owned());
     let kind = RequestKind::Failover { to: name("b") };
     let by = "somebody".to_owned();
@@ -119,12 +120,12 @@ fn first_rule_names_sealed_members_on_the_line_and_is_no_silent_degrade() {
     let forced = grant(&state, "b", rule(2, 2, 1, &["a"]), sealed.clone());
     assert!(matches!(put(&mut state, forced), Err(Rejected::BadRule(_))));
     let mut forced = grant(&state, "b", rule(2, 2, 1, &["c"]), sealed);
-    // What nobody has written down is no loss that anybody took.
+    // Data loss is accepted only if the grant records it.
     assert!(matches!(
         put(&mut state, forced.clone()),
         Err(Rejected::BehindBest { .. })
     ));
-    forced.loss = Some("everything behind 0/96".to_owned());
+    forced.loss = Some("all WAL after 0/96".to_owned());
     assert_eq!(put(&mut state, forced), Ok(Applied::Changed));
 }
 
@@ -273,7 +274,7 @@ fn durability_settings_are_checked_as_a_whole() {
     }
     done(&mut state, Command::SetDurability(Box::new(good.clone())));
     assert_eq!(state.settings.durability(), good);
-    assert_eq!(state.live_rules.len(), 1, "the rules follow by decisions");
+    assert_eq!(state.live_rules.len(), 1, "only the leader's decisions change the sync quorum");
 }
 
 #[test]
@@ -287,7 +288,7 @@ fn fast_forward_belongs_between_two_reigns() {
         timeline: TimelineId(2),
         until: Lsn(200),
     };
-    let ask = |it: FastForward| Command::FastForward(Box::new(it));
+    let ask = |fetch: FastForward| Command::FastForward(Box::new(fetch));
     let early = commit(&mut state, ask(wanted.clone()));
     assert!(matches!(early, Err(Rejected::WrongMoment(_))));
     revoke(&mut state);

@@ -1,4 +1,4 @@
-//! What the leader decides about rules, one look at a time.
+//! The leader's decisions on sync quorums and failover, one view at a time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use cluster_core::model::{
 
 use crate::cluster::{activate, done, name, propose, revoke, rule, seal, serving};
 
-/// What the leader sees: everybody well, `a` the primary with 0/C8 flushed.
+/// The leader's view. Initially all members are healthy, and `a` is the primary with 0/C8 flushed.
 pub struct Look {
     pub state: ClusterState,
     pub reports: BTreeMap<MemberName, Seen>,
@@ -179,17 +179,17 @@ impl Look {
     }
 
     pub fn report(&mut self, member: &str) -> &mut MemberReport {
-        let seen = self.reports.get_mut(&name(member)).expect("a member");
+        let seen = self.reports.get_mut(&name(member)).expect("known member");
         &mut seen.report
     }
 
     pub fn sync(&mut self) -> &mut SyncReport {
-        self.report("a").sync.as_mut().expect("of the primary")
+        self.report("a").sync.as_mut().expect("the primary has a sync report")
     }
 
     pub fn of(&mut self, member: &str) -> &mut StandbySeen {
         let mut all = self.sync().standbys.iter_mut();
-        all.find(|it| it.member == name(member)).expect("a standby")
+        all.find(|standby| standby.member == name(member)).expect("known standby")
     }
 
     pub fn late(&mut self, member: &str, ms: u64) -> &mut Look {
@@ -198,7 +198,7 @@ impl Look {
     }
 
     pub fn silent(&mut self, member: &str) -> &mut Look {
-        let seen = self.reports.get_mut(&name(member)).expect("a member");
+        let seen = self.reports.get_mut(&name(member)).expect("known member");
         seen.age = Duration::from_secs(5);
         self
     }
@@ -221,13 +221,13 @@ impl Look {
         (verdict.verdict, code)
     }
 
-    /// One of the other questions about the same look.
+    /// Calls `ask` with the leader's view.
     pub fn asked<T>(&self, voters: &[NodeId], ask: impl FnOnce(&ClusterView) -> T) -> T {
         let view = ClusterView::settled(NodeId(1), &self.state, &self.reports, voters, &self.ages);
         ask(&view)
     }
 
-    /// Nothing is changed; that writes wait may be told.
+    /// Whether the leader changes nothing. It may report that writes are waiting.
     pub fn passes(&self) -> bool {
         matches!(
             self.verdict(),
@@ -252,7 +252,7 @@ impl Look {
     pub fn settings(&mut self, mode: Mode, k: u32, k_min: u32, zones: &[(&str, &str)]) {
         let zones = zones
             .iter()
-            .map(|(it, zone)| (name(it), (*zone).to_owned()));
+            .map(|(member, zone)| (name(member), (*zone).to_owned()));
         let wanted = Durability {
             mode,
             k,
@@ -267,7 +267,7 @@ impl Look {
         self.state
             .members
             .get_mut(&name(member))
-            .expect("a member")
+            .expect("known member")
             .tags = tags;
     }
 
@@ -284,54 +284,54 @@ fn a_healthy_rule_stays() {
 
 #[test]
 fn gray_standby_leaves_when_another_confirms() {
-    let mut look = Look::new();
-    assert!(look.late("b", 900).passes());
-    look.late("b", 1000)
+    let mut fixture = Look::new();
+    assert!(fixture.late("b", 900).passes());
+    fixture.late("b", 1000)
         .proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    // Only on the primary's own request, with a renewal younger than R.
-    look.base_age = Duration::from_millis(300);
-    assert!(look.passes());
+    // Only after a renewal by the primary within the last renewal interval.
+    fixture.base_age = Duration::from_millis(300);
+    assert!(fixture.passes());
 }
 
 #[test]
 fn last_standby_is_given_up_when_the_leader_misses_it_too_and_only_then() {
-    let mut look = Look::new();
-    look.late("b", 1200).late("c", 1200);
+    let mut fixture = Look::new();
+    fixture.late("b", 1200).late("c", 1200);
     assert!(
-        look.passes(),
-        "both are heard: the primary's network is at fault"
+        fixture.passes(),
+        "both are reachable, so the primary's network is at fault"
     );
-    look.silent("b");
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    look.silent("c");
-    look.proposes(&rule(2, 1, 0, &[]), "degrade");
+    fixture.silent("b");
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    fixture.silent("c");
+    fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
 }
 
 #[test]
 fn a_standby_whose_postgres_is_gone_leaves_at_once() {
-    let mut look = Look::new();
-    look.of("b").is_connected = false;
-    look.late("b", 1);
-    look.report("b").postgres = PostgresStatus::Stopping;
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    let mut fixture = Look::new();
+    fixture.of("b").is_connected = false;
+    fixture.late("b", 1);
+    fixture.report("b").postgres = PostgresStatus::Stopping;
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
 }
 
 #[test]
 fn a_leader_that_has_not_heard_a_standby_yet_neither_drops_it_nor_blames_the_primary() {
-    let mut look = Look::new();
-    look.late("b", 9000).late("c", 9000).silent("b").silent("c");
-    look.leading_for = Duration::from_millis(900);
-    assert!(look.passes());
-    look.leading_for = Duration::from_millis(1000);
-    look.proposes(&rule(2, 1, 0, &[]), "degrade");
+    let mut fixture = Look::new();
+    fixture.late("b", 9000).late("c", 9000).silent("b").silent("c");
+    fixture.leading_for = Duration::from_millis(900);
+    assert!(fixture.passes());
+    fixture.leading_for = Duration::from_millis(1000);
+    fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
 }
 
 #[test]
 fn a_primary_that_alone_lost_its_standbys_is_switched_away_from_not_degraded() {
-    let mut look = Look::new();
-    assert!(look.late("b", 1400).late("c", 1600).passes());
-    look.late("b", 1500);
-    let (verdict, code) = look.verdict();
+    let mut fixture = Look::new();
+    assert!(fixture.late("b", 1400).late("c", 1600).passes());
+    fixture.late("b", 1500);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "replication-lost");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
@@ -339,8 +339,8 @@ fn a_primary_that_alone_lost_its_standbys_is_switched_away_from_not_degraded() {
     assert!(matches!(*command, Command::Revoke { .. }));
 }
 
-/// The last standby confirms nothing because its disk stands still, which its own daemon sees: nothing is
-/// wrong with the primary.
+/// The last standby stalls because its disk hangs, which its own daemon detects. The primary is
+/// healthy.
 #[test]
 fn a_stalled_disk_of_the_last_standby_is_not_the_primarys_fault() {
     let probe = |last_ok_age_ms| Probe {
@@ -349,79 +349,79 @@ fn a_stalled_disk_of_the_last_standby_is_not_the_primarys_fault() {
         is_stuck: false,
         has_failed: false,
     };
-    let mut look = Look::new();
-    look.late("b", 9000).silent("b").late("c", 1400);
-    look.report("c").health.wal_volume = Some(probe(1500));
-    look.proposes(&rule(2, 1, 0, &[]), "degrade");
-    // The disk works as usual: the network of one of both does not, and on the primary's word alone
-    // nobody is left to be the last.
-    look.report("c").health.wal_volume = Some(probe(1050));
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    look.late("c", 1600);
-    look.report("c").health.wal_volume = Some(probe(1200));
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    // Nobody is late: a probe that takes long says nothing.
-    look.of("c").late_for_ms = None;
-    look.report("c").health.wal_volume = Some(probe(2000));
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    let mut fixture = Look::new();
+    fixture.late("b", 9000).silent("b").late("c", 1400);
+    fixture.report("c").health.wal_volume = Some(probe(1500));
+    fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
+    // The disk works, so one of the two has a network fault. The primary's report alone does not
+    // remove the last standby.
+    fixture.report("c").health.wal_volume = Some(probe(1050));
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    fixture.late("c", 1600);
+    fixture.report("c").health.wal_volume = Some(probe(1200));
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    // A slow probe is irrelevant while the standby keeps up.
+    fixture.of("c").late_for_ms = None;
+    fixture.report("c").health.wal_volume = Some(probe(2000));
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
 }
 
 #[test]
 fn a_standby_that_failed_returns_after_thirty_seconds_or_at_once_when_it_is_needed() {
-    let mut look = Look::new();
-    assert!(propose(&mut look.state, rule(2, 1, 1, &["c"])).is_ok());
-    assert!(activate(&mut look.state, 2, 150, &["c"]).is_ok());
-    look.sync().given = RuleId(2);
-    look.of("b").proven_for_ms = Some(0);
-    look.proposes(&rule(3, 1, 1, &["b", "c"]), "standby-joins-rule");
-    look.of("b").has_failed = true;
-    look.of("b").proven_for_ms = Some(29_000);
-    assert!(look.passes());
-    look.of("b").proven_for_ms = Some(30_000);
-    look.proposes(&rule(3, 1, 1, &["b", "c"]), "standby-joins-rule");
-    look.of("b").proven_for_ms = Some(0);
-    look.late("c", 1200).silent("c");
-    look.proposes(&rule(3, 1, 1, &["b"]), "standby-swapped");
-    look.of("b").proven_for_ms = None;
-    look.proposes(&rule(3, 1, 0, &[]), "degrade");
+    let mut fixture = Look::new();
+    assert!(propose(&mut fixture.state, rule(2, 1, 1, &["c"])).is_ok());
+    assert!(activate(&mut fixture.state, 2, 150, &["c"]).is_ok());
+    fixture.sync().given = RuleId(2);
+    fixture.of("b").proven_for_ms = Some(0);
+    fixture.proposes(&rule(3, 1, 1, &["b", "c"]), "standby-joins-rule");
+    fixture.of("b").has_failed = true;
+    fixture.of("b").proven_for_ms = Some(29_000);
+    assert!(fixture.passes());
+    fixture.of("b").proven_for_ms = Some(30_000);
+    fixture.proposes(&rule(3, 1, 1, &["b", "c"]), "standby-joins-rule");
+    fixture.of("b").proven_for_ms = Some(0);
+    fixture.late("c", 1200).silent("c");
+    fixture.proposes(&rule(3, 1, 1, &["b"]), "standby-swapped");
+    fixture.of("b").proven_for_ms = None;
+    fixture.proposes(&rule(3, 1, 0, &[]), "degrade");
 }
 
 #[test]
 fn sync_comes_back_from_nobody_and_strict_never_goes_there() {
-    let mut look = Look::new();
-    look.settings(Mode::Strict, 1, 1, &[]);
-    look.late("b", 1200).late("c", 1200).silent("b").silent("c");
-    assert!(look.passes(), "writes wait");
-    look.settings(Mode::Sync, 1, 1, &[]);
-    look.proposes(&rule(2, 1, 0, &[]), "degrade");
-    assert!(propose(&mut look.state, rule(2, 1, 0, &[])).is_ok());
-    assert!(activate(&mut look.state, 2, 150, &[]).is_ok());
-    look.of("c").late_for_ms = None;
-    look.proposes(&rule(3, 1, 1, &["c"]), "restore");
+    let mut fixture = Look::new();
+    fixture.settings(Mode::Strict, 1, 1, &[]);
+    fixture.late("b", 1200).late("c", 1200).silent("b").silent("c");
+    assert!(fixture.passes(), "writes wait");
+    fixture.settings(Mode::Sync, 1, 1, &[]);
+    fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
+    assert!(propose(&mut fixture.state, rule(2, 1, 0, &[])).is_ok());
+    assert!(activate(&mut fixture.state, 2, 150, &[]).is_ok());
+    fixture.of("c").late_for_ms = None;
+    fixture.proposes(&rule(3, 1, 1, &["c"]), "restore");
 }
 
 #[test]
 fn settings_move_the_rule_and_one_change_waits_for_the_other() {
-    let mut look = Look::new();
-    look.settings(Mode::Sync, 2, 1, &[]);
-    look.proposes(&rule(2, 1, 2, &["b", "c"]), "confirmations-change");
-    assert!(propose(&mut look.state, rule(2, 1, 2, &["b", "c"])).is_ok());
-    look.settings(Mode::Sync, 1, 1, &[]);
-    look.proposes(&rule(3, 1, 1, &["b", "c"]), "confirmations-change");
-    look.settings(Mode::Async, 1, 1, &[]);
-    look.proposes(&rule(3, 1, 0, &[]), "degrade");
+    let mut fixture = Look::new();
+    fixture.settings(Mode::Sync, 2, 1, &[]);
+    fixture.proposes(&rule(2, 1, 2, &["b", "c"]), "confirmations-change");
+    assert!(propose(&mut fixture.state, rule(2, 1, 2, &["b", "c"])).is_ok());
+    fixture.settings(Mode::Sync, 1, 1, &[]);
+    fixture.proposes(&rule(3, 1, 1, &["b", "c"]), "confirmations-change");
+    fixture.settings(Mode::Async, 1, 1, &[]);
+    fixture.proposes(&rule(3, 1, 0, &[]), "degrade");
 }
 
 #[test]
 fn a_failover_in_async_says_since_when_writes_may_be_lost() {
-    let mut look = Look::new();
-    look.settings(Mode::Async, 1, 1, &[]);
-    revoke(&mut look.state);
-    look.silent("a");
-    look.sealed("b", 100);
-    look.sealed("c", 90);
-    let (Verdict::Propose(command, _), _) = look.verdict() else {
-        panic!("{:?}", look.verdict())
+    let mut fixture = Look::new();
+    fixture.settings(Mode::Async, 1, 1, &[]);
+    revoke(&mut fixture.state);
+    fixture.silent("a");
+    fixture.sealed("b", 100);
+    fixture.sealed("c", 90);
+    let (Verdict::Propose(command, _), _) = fixture.verdict() else {
+        panic!("{:?}", fixture.verdict())
     };
     let Command::Grant(grant) = command.as_ref() else {
         panic!("{command:?}")
@@ -429,70 +429,70 @@ fn a_failover_in_async_says_since_when_writes_may_be_lost() {
     let loss = grant.loss.as_deref().unwrap_or_default();
     assert!(loss.starts_with("at least "), "{loss}");
     assert!(
-        loss.ends_with("what a acknowledged in the last 5.5 s"),
+        loss.ends_with("commits that a acknowledged in the last 5.5 s"),
         "{loss}"
     );
 }
 
 #[test]
 fn tags_and_zones_say_who_confirms() {
-    let mut look = Look::new();
+    let mut fixture = Look::new();
     let nosync = Tags {
         nosync: true,
         ..Tags::default()
     };
-    look.tag("b", nosync);
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    fixture.tag("b", nosync);
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
     let first = Tags {
         sync_priority: Some(2),
         ..Tags::default()
     };
-    look.tag("b", first);
-    look.proposes(&rule(2, 1, 1, &["b"]), "standby-leaves-rule");
-    look.tag("b", Tags::default());
-    look.settings(
+    fixture.tag("b", first);
+    fixture.proposes(&rule(2, 1, 1, &["b"]), "standby-leaves-rule");
+    fixture.tag("b", Tags::default());
+    fixture.settings(
         Mode::Sync,
         1,
         1,
         &[("a", "left"), ("b", "left"), ("c", "right")],
     );
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    look.settings(
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    fixture.settings(
         Mode::Sync,
         2,
         1,
         &[("a", "left"), ("b", "left"), ("c", "right")],
     );
-    look.proposes(&rule(2, 1, 2, &["b", "c"]), "confirmations-change");
-    look.settings(
+    fixture.proposes(&rule(2, 1, 2, &["b", "c"]), "confirmations-change");
+    fixture.settings(
         Mode::Sync,
         1,
         1,
         &[("a", "left"), ("b", "left"), ("c", "left")],
     );
-    assert!(look.passes(), "no other zone: better here than nowhere");
+    assert!(fixture.passes(), "without another zone, standbys in the same zone are used");
 }
 
 #[test]
 fn a_proposal_is_activated_once_its_quorum_has_x() {
-    let mut look = Look::new();
-    look.settings(Mode::Sync, 2, 1, &[]);
-    assert!(propose(&mut look.state, rule(2, 1, 2, &["b", "c"])).is_ok());
-    assert!(look.passes(), "not proven yet");
-    look.sync().given = RuleId(2);
-    look.sync().proven = Some(Proven {
+    let mut fixture = Look::new();
+    fixture.settings(Mode::Sync, 2, 1, &[]);
+    assert!(propose(&mut fixture.state, rule(2, 1, 2, &["b", "c"])).is_ok());
+    assert!(fixture.passes(), "not yet verified to be in effect");
+    fixture.sync().given = RuleId(2);
+    fixture.sync().proven = Some(Proven {
         rule: RuleId(2),
         x: Lsn(180),
     });
-    look.report("c").postgres = standby(170);
-    look.senders(vec![sender("b", 1, 190), sender("c", 1, 170)]);
-    assert!(look.passes(), "c has not flushed X");
-    look.senders(vec![sender("b", 1, 190), sender("c", 1, 201)]);
-    assert!(look.passes(), "c claims more than the primary has");
-    look.senders(vec![sender("b", 1, 190), sender("c", 0, 190)]);
-    assert!(look.passes(), "c speaks under the name of another epoch");
-    look.report("c").postgres = standby(180);
-    let (verdict, code) = look.verdict();
+    fixture.report("c").postgres = standby(170);
+    fixture.senders(vec![sender("b", 1, 190), sender("c", 1, 170)]);
+    assert!(fixture.passes(), "c has not flushed the activation LSN");
+    fixture.senders(vec![sender("b", 1, 190), sender("c", 1, 201)]);
+    assert!(fixture.passes(), "c reports more WAL than the primary has");
+    fixture.senders(vec![sender("b", 1, 190), sender("c", 0, 190)]);
+    assert!(fixture.passes(), "c is connected under the name of another epoch");
+    fixture.report("c").postgres = standby(180);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "rule-proven");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
@@ -501,18 +501,18 @@ fn a_proposal_is_activated_once_its_quorum_has_x() {
         panic!("{command:?}")
     };
     assert_eq!((rule, at, by.len()), (RuleId(2), Lsn(180), 2));
-    // X of another server process is no X.
-    look.sync().started_unix_ms = STARTED + 1;
-    assert!(look.passes());
+    // An activation LSN from an earlier postmaster does not count.
+    fixture.sync().started_unix_ms = STARTED + 1;
+    assert!(fixture.passes());
 }
 
 #[test]
 fn a_proposal_given_up_is_withdrawn() {
-    let mut look = Look::new();
-    assert!(propose(&mut look.state, rule(2, 1, 0, &[])).is_ok());
-    look.sync().given = RuleId(2);
-    look.sync().unusable = Some(RuleId(2));
-    let (verdict, code) = look.verdict();
+    let mut fixture = Look::new();
+    assert!(propose(&mut fixture.state, rule(2, 1, 0, &[])).is_ok());
+    fixture.sync().given = RuleId(2);
+    fixture.sync().unusable = Some(RuleId(2));
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "rule-withdrawn");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
@@ -522,12 +522,12 @@ fn a_proposal_given_up_is_withdrawn() {
 
 #[test]
 fn nobody_is_promoted_before_every_live_rule_is_blocked() {
-    let mut look = Look::new();
-    revoke(&mut look.state);
-    look.silent("a").silent("c");
-    look.sealed("b", 200);
-    look.ended_age = Duration::from_secs(2);
-    let (verdict, code) = look.verdict();
+    let mut fixture = Look::new();
+    revoke(&mut fixture.state);
+    fixture.silent("a").silent("c");
+    fixture.sealed("b", 200);
+    fixture.ended_age = Duration::from_secs(2);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "missing-members");
     let Verdict::Wait(reason) = verdict else {
         panic!("{verdict:?}")
@@ -537,13 +537,13 @@ fn nobody_is_promoted_before_every_live_rule_is_blocked() {
         text.contains("(a, c)") && text.contains("clusterctl failover"),
         "{text}"
     );
-    let mut look = Look::new();
-    revoke(&mut look.state);
-    look.silent("a");
-    look.sealed("b", 200);
-    assert_eq!(look.verdict().1, "sealing");
-    look.sealed("c", 190);
-    let (verdict, code) = look.verdict();
+    let mut fixture = Look::new();
+    revoke(&mut fixture.state);
+    fixture.silent("a");
+    fixture.sealed("b", 200);
+    assert_eq!(fixture.verdict().1, "sealing");
+    fixture.sealed("c", 190);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "chosen");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
@@ -554,105 +554,106 @@ fn nobody_is_promoted_before_every_live_rule_is_blocked() {
     assert_eq!(grant.member, name("b"));
     assert_eq!(grant.first_rule, rule(2, 2, 1, &["c"]));
     assert_eq!((grant.sealed.len(), grant.loss.as_ref()), (2, None));
-    done(&mut look.state, *command);
+    done(&mut fixture.state, *command);
 }
 
-/// The history says since when, and what is at risk; once, and not of a failover that is under way.
+/// The history records the missing members and the writes at risk, once, and not for a failover
+/// that is progressing.
 #[test]
 fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
-    let mut look = Look::new();
-    revoke(&mut look.state);
-    look.silent("a").silent("c");
-    look.sealed("b", 200);
-    look.ended_age = Duration::from_millis(2999);
-    assert_eq!(look.verdict().1, "missing-members");
-    look.ended_age = Duration::from_secs(3);
-    let (verdict, code) = look.verdict();
+    let mut fixture = Look::new();
+    revoke(&mut fixture.state);
+    fixture.silent("a").silent("c");
+    fixture.sealed("b", 200);
+    fixture.ended_age = Duration::from_millis(2999);
+    assert_eq!(fixture.verdict().1, "missing-members");
+    fixture.ended_age = Duration::from_secs(3);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "tells-missing");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut look.state, (*command).clone());
-    let told = look.state.history.last().expect("a line");
-    assert_eq!(told.what, "members-missing");
+    done(&mut fixture.state, (*command).clone());
+    let recorded = fixture.state.history.last().expect("history entry");
+    assert_eq!(recorded.what, "members-missing");
     assert!(
-        told.reason
-            .contains("a, c; at risk: writes acknowledged behind 0/C8")
+        recorded.reason
+            .contains("a, c; at risk: commits acknowledged after 0/C8")
     );
-    assert_eq!(look.verdict().1, "missing-members", "told once");
-    // One that was not told of is news; one that comes and goes is not.
-    let told = look.state.missing_told.clone().expect("told");
+    assert_eq!(fixture.verdict().1, "missing-members", "recorded only once");
+    // A newly missing member is recorded. One that flaps is not recorded again.
+    let recorded = fixture.state.missing_told.clone().expect("told");
     let only = |member: &str| MissingTold {
         members: [name(member)].into(),
-        ..told.clone()
+        ..recorded.clone()
     };
-    look.state.missing_told = Some(only("a"));
-    let (verdict, code) = look.verdict();
+    fixture.state.missing_told = Some(only("a"));
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "tells-missing");
     let Verdict::Propose(again, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut look.state, *again);
-    assert_eq!(look.state.missing_told.as_ref(), Some(&told));
+    done(&mut fixture.state, *again);
+    assert_eq!(fixture.state.missing_told.as_ref(), Some(&recorded));
     let again = Command::TellMissing(Box::new(only("c")), String::new());
-    done(&mut look.state, again);
-    assert_eq!(look.state.missing_told.as_ref(), Some(&told), "all of them");
-    // Somebody is back, and it is not enough.
-    look.reports.get_mut(&name("c")).expect("a member").age = Duration::ZERO;
-    look.sealed("c", 190);
-    let (verdict, _) = look.verdict();
+    done(&mut fixture.state, again);
+    assert_eq!(fixture.state.missing_told.as_ref(), Some(&recorded), "all members are kept");
+    // A member returns, which unblocks the failover.
+    fixture.reports.get_mut(&name("c")).expect("known member").age = Duration::ZERO;
+    fixture.sealed("c", 190);
+    let (verdict, _) = fixture.verdict();
     let Verdict::Propose(grant, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut look.state, *grant);
-    assert_eq!(look.state.missing_told, None, "over");
+    done(&mut fixture.state, *grant);
+    assert_eq!(fixture.state.missing_told, None, "over");
     let late = cluster_core::change::Stamp {
         version: 1,
         at_unix_ms: 0,
         command: *command,
     };
-    assert!(cluster_core::change::apply(&mut look.state, 99, &late).is_err());
+    assert!(cluster_core::change::apply(&mut fixture.state, 99, &late).is_err());
 }
 
 #[test]
 fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
-    let mut look = Look::new();
-    revoke(&mut look.state);
-    look.silent("a");
+    let mut fixture = Look::new();
+    revoke(&mut fixture.state);
+    fixture.silent("a");
     let never = Tags {
         nofailover: true,
         ..Tags::default()
     };
-    look.tag("b", never);
-    look.sealed("b", 200);
-    look.sealed("c", 190);
-    let (verdict, code) = look.verdict();
+    fixture.tag("b", never);
+    fixture.sealed("b", 200);
+    fixture.sealed("c", 190);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "fast-forward");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut look.state, *command);
-    assert!(matches!(look.verdict(), (Verdict::Wait(_), "fast-forward")));
-    look.sealed("c", 200);
-    let (verdict, code) = look.verdict();
+    done(&mut fixture.state, *command);
+    assert!(matches!(fixture.verdict(), (Verdict::Wait(_), "fast-forward")));
+    fixture.sealed("c", 200);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "chosen");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    done(&mut look.state, *command);
+    done(&mut fixture.state, *command);
     assert_eq!(
-        look.state.reign.as_ref().map(|it| it.holder.clone()),
+        fixture.state.reign.as_ref().map(|epoch_state| epoch_state.holder.clone()),
         Some(name("c"))
     );
 }
 
 #[test]
 fn a_primary_that_comes_back_alone_keeps_k_and_lets_nobody_in_before_it_is_confirmed() {
-    let mut look = Look::new();
-    revoke(&mut look.state);
-    look.silent("b").silent("c");
-    look.sealed("a", 230);
-    let (verdict, code) = look.verdict();
+    let mut fixture = Look::new();
+    revoke(&mut fixture.state);
+    fixture.silent("b").silent("c");
+    fixture.sealed("a", 230);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "restart-in-place");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
@@ -661,31 +662,31 @@ fn a_primary_that_comes_back_alone_keeps_k_and_lets_nobody_in_before_it_is_confi
         panic!("{command:?}")
     };
     assert_eq!(grant.first_rule, rule(2, 2, 1, &[]));
-    done(&mut look.state, *command);
+    done(&mut fixture.state, *command);
     let fork = Command::Promoted {
         epoch: Epoch(2),
         member: name("a"),
         fork: Lsn(230),
     };
-    done(&mut look.state, fork);
+    done(&mut fixture.state, fork);
     let mut serving = primary(Vec::new());
     (serving.timeline, serving.flushed) = (TimelineId(3), Lsn(250));
-    look.report("a").postgres = PostgresStatus::Primary(serving);
-    let sync = look.sync();
+    fixture.report("a").postgres = PostgresStatus::Primary(serving);
+    let sync = fixture.sync();
     sync.epoch = Epoch(2);
     sync.given = RuleId(2);
     sync.standbys.clear();
-    // Nobody is heard: nobody confirms, by the protocol.
-    look.proposes(&rule(3, 2, 0, &[]), "degrade");
-    // Somebody is: it has a moment to attach.
-    let seen = look.reports.get_mut(&name("b")).expect("a member");
+    // No standby is reachable, so the sync quorum degrades.
+    fixture.proposes(&rule(3, 2, 0, &[]), "degrade");
+    // A reachable standby gets some time to attach.
+    let seen = fixture.reports.get_mut(&name("b")).expect("known member");
     seen.age = Duration::ZERO;
-    look.grant_age = Some(Duration::from_secs(1));
+    fixture.grant_age = Some(Duration::from_secs(1));
     assert!(matches!(
-        look.verdict(),
+        fixture.verdict(),
         (Verdict::Wait(_), "waiting-for-confirmation")
     ));
     let b = self::seen("b");
-    look.sync().standbys.push(b);
-    look.proposes(&rule(3, 2, 1, &["b"]), "standby-joins-rule");
+    fixture.sync().standbys.push(b);
+    fixture.proposes(&rule(3, 2, 1, &["b"]), "standby-joins-rule");
 }

@@ -12,7 +12,8 @@ use crate::cluster::{name, serving};
 use crate::decisions::{Look, primary, report, standby};
 use crate::room::{healthy_b, without_b};
 
-/// b follows a, ends at 0/96 and cannot stream; a keeps WAL from here on.
+/// Returns the verdict of b, which follows a, ends at 0/96 and cannot stream. `oldest` is the start
+/// of the WAL that a keeps.
 fn asked(
     state: &ClusterState,
     oldest: Option<u64>,
@@ -60,7 +61,7 @@ fn what_the_primary_no_longer_keeps_is_cured_by_a_clone_and_said() {
         verdict
             .reason
             .to_string()
-            .contains("keeps WAL from 0/A0 on"),
+            .contains("oldest WAL starts at 0/A0"),
         "{}",
         verdict.reason
     );
@@ -69,25 +70,25 @@ fn what_the_primary_no_longer_keeps_is_cured_by_a_clone_and_said() {
 #[test]
 fn nothing_is_cloned_while_it_may_still_go_on() {
     let state = without_b();
-    assert!(!is_cloned(&asked(&state, Some(150), |_| ())), "it is there");
-    assert!(!is_cloned(&asked(&state, None, |_| ())), "nobody knows");
-    let young = asked(&state, Some(160), |it| it.unattached_for_ms = Some(9_000));
-    assert!(!is_cloned(&young), "it has hardly tried");
-    let replays = asked(&state, Some(160), |it| it.is_out_of_wal = false);
-    assert!(!is_cloned(&replays), "it replays what it has");
-    let has_more = asked(&state, Some(160), |it| it.received = Some(Lsn(170)));
-    assert!(!is_cloned(&has_more), "it has received more");
+    assert!(!is_cloned(&asked(&state, Some(150), |_| ())), "the primary still has the WAL");
+    assert!(!is_cloned(&asked(&state, None, |_| ())), "the primary's oldest WAL is unknown");
+    let young = asked(&state, Some(160), |status| status.unattached_for_ms = Some(9_000));
+    assert!(!is_cloned(&young), "the timeout has not expired");
+    let replays = asked(&state, Some(160), |status| status.is_out_of_wal = false);
+    assert!(!is_cloned(&replays), "replay is still progressing");
+    let has_more = asked(&state, Some(160), |status| status.received = Some(Lsn(170)));
+    assert!(!is_cloned(&has_more), "the standby has received more WAL");
 }
 
 #[test]
 fn a_copy_that_a_rule_counts_on_stays() {
     let state = serving();
-    let counts_on_b = |it: &cluster_core::model::Rule| it.set.contains_key(&name("b"));
+    let counts_on_b = |quorum: &cluster_core::model::Rule| quorum.set.contains_key(&name("b"));
     assert!(state.live_rules.iter().any(counts_on_b));
     assert!(!is_cloned(&asked(&state, Some(160), |_| ())));
 }
 
-/// Whether the archive is to be asked, where it is decided anew.
+/// For an `Attach` action, returns whether it also reads from the archive.
 fn asks_archive(verdict: &MemberVerdict) -> Option<bool> {
     match verdict.action {
         Action::Attach { from, .. } => Some(from == WalFrom::Both),
@@ -105,7 +106,7 @@ fn the_archive_is_asked_first_and_a_copy_is_made_only_when_it_has_nothing_more()
         without_b(),
     );
     let ask = |silent_for: Option<u64>| {
-        let change = |it: &mut Standby| it.archive_silent_for_ms = silent_for;
+        let change = |status: &mut Standby| status.archive_silent_for_ms = silent_for;
         asked_with(&with_archive, &state, Some(160), change)
     };
     let verdict = ask(None);
@@ -117,7 +118,7 @@ fn the_archive_is_asked_first_and_a_copy_is_made_only_when_it_has_nothing_more()
         (&Action::Idle, "asks-archive")
     );
     assert!(is_cloned(&ask(Some(61_000))));
-    // Also one that a rule counts on: nothing of it is lost by asking.
+    // This also applies to a synchronous standby, because reading the archive discards nothing.
     let verdict = asked_with(&with_archive, &serving(), Some(160), |_| ());
     assert_eq!(asks_archive(&verdict), Some(true), "{verdict:?}");
 }
@@ -125,12 +126,12 @@ fn the_archive_is_asked_first_and_a_copy_is_made_only_when_it_has_nothing_more()
 #[test]
 fn the_archive_is_asked_no_more_once_the_standby_streams() {
     let streams = |silent_for: Option<u64>| {
-        asked(&without_b(), Some(100), |it| {
-            it.archive_silent_for_ms = silent_for;
-            it.receiver = Some(Receiver {
+        asked(&without_b(), Some(100), |status| {
+            status.archive_silent_for_ms = silent_for;
+            status.receiver = Some(Receiver {
                 pid: 7,
                 is_streaming: true,
-                timeline: it.timeline,
+                timeline: status.timeline,
                 flushed: Lsn(150),
                 latest_end: Lsn(150),
             });
@@ -150,10 +151,10 @@ fn a_standby_with_the_tag_gets_its_wal_from_the_archive_alone_and_is_never_clone
     let own = tagged.settings.members.entry(name("b")).or_default();
     own.tags.insert("nostream".to_owned(), "true".to_owned());
     let ask = |health: &Health, state: &ClusterState, lives_on_archive: bool| {
-        let verdict = asked_with(health, state, Some(160), |it| {
-            it.lives_on_archive = lives_on_archive;
-            it.unattached_for_ms = None;
-            it.archive_silent_for_ms = lives_on_archive.then_some(900_000);
+        let verdict = asked_with(health, state, Some(160), |status| {
+            status.lives_on_archive = lives_on_archive;
+            status.unattached_for_ms = None;
+            status.archive_silent_for_ms = lives_on_archive.then_some(900_000);
         });
         let from = match verdict.action {
             Action::Attach { from, .. } => Some(from),
@@ -168,13 +169,14 @@ fn a_standby_with_the_tag_gets_its_wal_from_the_archive_alone_and_is_never_clone
         (Some(WalFrom::Archive), lives)
     );
     assert_eq!(ask(&with_archive, &tagged, true), (None, lives));
-    // Nothing to live on, or no tag any more.
+    // The standby streams if it has no archive or the tag is removed.
     let streams = (Some(WalFrom::Primary), "follow");
     assert_eq!(ask(&Health::default(), &tagged, true), streams);
     assert_eq!(ask(&with_archive, &without_b(), true), streams);
     assert_eq!(tagged.sync_priority(&name("b")), 0);
 
-    // A commit may still wait for it: it streams on until the leader has taken it out of the rule.
+    // Commits may still wait for the standby, so it streams until the leader removes it from the
+    // sync quorum.
     let mut counted = serving();
     counted.settings = tagged.settings.clone();
     assert_eq!(ask(&with_archive, &counted, false).0, None);

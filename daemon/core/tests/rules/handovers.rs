@@ -1,4 +1,5 @@
-//! A hand-over that a new Raft leader finds under way: whom it has not heard yet, it does not judge.
+//! Switchovers across a leader change. A new leader does not judge members that have not reported
+//! yet.
 
 use std::time::Duration;
 
@@ -20,9 +21,9 @@ fn id() -> RequestId {
 }
 
 fn asked(kind: RequestKind) -> Look {
-    let mut look = Look::new();
+    let mut fixture = Look::new();
     for member in ["b", "c"] {
-        if let PostgresStatus::Standby(standby) = &mut look.report(member).postgres {
+        if let PostgresStatus::Standby(standby) = &mut fixture.report(member).postgres {
             standby.follows = Some(Follows {
                 member: name("a"),
                 epoch: Epoch(1),
@@ -30,22 +31,22 @@ fn asked(kind: RequestKind) -> Look {
         }
     }
     let by = "root@db1".to_owned();
-    done(&mut look.state, Command::Ask { id: id(), kind, by });
-    look
+    done(&mut fixture.state, Command::Ask { id: id(), kind, by });
+    fixture
 }
 
 fn draining() -> Look {
     let to = name("c");
-    let mut look = asked(RequestKind::Switchover {
+    let mut fixture = asked(RequestKind::Switchover {
         to: Some(to.clone()),
     });
     let step = Step::Drain { to };
-    done(&mut look.state, Command::Step { id: id(), step });
-    look
+    done(&mut fixture.state, Command::Step { id: id(), step });
+    fixture
 }
 
-fn after(look: &Look, leading_for_ms: u64) -> Verdict {
-    look.asked(&[NodeId(1)], |view| {
+fn after(fixture: &Look, leading_for_ms: u64) -> Verdict {
+    fixture.asked(&[NodeId(1)], |view| {
         move_primary(&ClusterView {
             leading_for: Duration::from_millis(leading_for_ms),
             ..view.clone()
@@ -68,36 +69,36 @@ fn fails_with(verdict: Verdict) -> String {
 
 #[test]
 fn a_drain_found_by_a_new_leader_waits_until_the_target_is_heard() {
-    let mut look = draining();
-    let report = look.reports.remove(&name("c")).expect("it was there");
-    assert_eq!(after(&look, 0), Verdict::Pass);
-    let patience = look.asked(&[NodeId(1)], |view| view.fresh_within());
-    let patience = u64::try_from(patience.as_millis()).expect("it is short");
-    assert_eq!(after(&look, patience), Verdict::Pass);
-    assert_eq!(fails_with(after(&look, patience + 1)), "c is not heard");
-    // It is heard, and the primary has drained: on it goes.
-    look.reports.insert(name("c"), report);
-    look.report("a").drained = Some((id(), cluster_core::model::Lsn(200)));
-    assert!(matches!(after(&look, 100), Verdict::Propose(command, _)
+    let mut fixture = draining();
+    let report = fixture.reports.remove(&name("c")).expect("c has a report");
+    assert_eq!(after(&fixture, 0), Verdict::Pass);
+    let timeout = fixture.asked(&[NodeId(1)], |view| view.fresh_within());
+    let timeout = u64::try_from(timeout.as_millis()).expect("fits in u64");
+    assert_eq!(after(&fixture, timeout), Verdict::Pass);
+    assert_eq!(fails_with(after(&fixture, timeout + 1)), "c is unreachable");
+    // The target reports and the primary has drained, so the switchover continues.
+    fixture.reports.insert(name("c"), report);
+    fixture.report("a").drained = Some((id(), cluster_core::model::Lsn(200)));
+    assert!(matches!(after(&fixture, 100), Verdict::Propose(command, _)
         if matches!(*command, Command::Revoke { .. })));
 }
 
 #[test]
 fn a_failover_asked_of_a_new_leader_waits_until_the_target_is_heard() {
-    let mut look = asked(RequestKind::Failover { to: name("c") });
-    let report = look.reports.remove(&name("c")).expect("it was there");
-    assert_eq!(after(&look, 0), Verdict::Pass);
-    assert_eq!(fails_with(after(&look, 60_000)), "c is not heard");
-    look.reports.insert(name("c"), report);
-    assert!(matches!(after(&look, 100), Verdict::Propose(command, _)
+    let mut fixture = asked(RequestKind::Failover { to: name("c") });
+    let report = fixture.reports.remove(&name("c")).expect("c has a report");
+    assert_eq!(after(&fixture, 0), Verdict::Pass);
+    assert_eq!(fails_with(after(&fixture, 60_000)), "c is unreachable");
+    fixture.reports.insert(name("c"), report);
+    assert!(matches!(after(&fixture, 100), Verdict::Propose(command, _)
         if matches!(*command, Command::Step { .. })));
 }
 
-/// Its steps are timed by their leader: a new one every half minute would wait for ever.
+/// Each leader restarts the step timers, so frequent leader changes would prevent a timeout.
 #[test]
 fn leadership_stays_where_it_is_in_the_middle_of_a_hand_over() {
-    let moves = |look: &Look| {
-        look.asked(&[0, 1, 2].map(NodeId), |view| {
+    let moves = |fixture: &Look| {
+        fixture.asked(&[0, 1, 2].map(NodeId), |view| {
             let view = ClusterView {
                 me: NodeId(0),
                 leading_for: Duration::from_secs(100),
@@ -106,28 +107,28 @@ fn leadership_stays_where_it_is_in_the_middle_of_a_hand_over() {
             matches!(placement(&view), Verdict::Elect(..))
         })
     };
-    assert!(moves(&Look::new()), "the primary leads");
+    assert!(moves(&Look::new()), "the primary is the leader");
     assert!(!moves(&draining()));
     let restart = |member| RequestKind::Restart {
         member: name(member),
     };
-    assert!(!moves(&asked(restart("a"))), "the primary, in its place");
+    assert!(!moves(&asked(restart("a"))), "restart of the primary");
     assert!(moves(&asked(restart("b"))));
 }
 
-/// It was not waited for, and the primary that was to be restarted in its place lost it to another one.
+/// Otherwise a restart of the primary would turn into a failover.
 #[test]
 fn a_leader_of_a_moment_ago_waits_for_the_member_that_is_to_be_primary() {
-    let mut look = asked(RequestKind::Restart { member: name("a") });
+    let mut fixture = asked(RequestKind::Restart { member: name("a") });
     let step = Step::Moving { to: name("a") };
-    done(&mut look.state, Command::Step { id: id(), step });
-    revoke(&mut look.state);
+    done(&mut fixture.state, Command::Step { id: id(), step });
+    revoke(&mut fixture.state);
     for member in ["b", "c"] {
-        look.sealed(member, 200);
+        fixture.sealed(member, 200);
     }
-    look.reports.remove(&name("a"));
+    fixture.reports.remove(&name("a"));
     let after = |leading_for_ms| {
-        look.asked(&[NodeId(1)], |view| {
+        fixture.asked(&[NodeId(1)], |view| {
             succession(&ClusterView {
                 leading_for: Duration::from_millis(leading_for_ms),
                 ended_age: Duration::from_secs(10),
@@ -140,29 +141,30 @@ fn a_leader_of_a_moment_ago_waits_for_the_member_that_is_to_be_primary() {
     assert!(!matches!(after(10_000), Verdict::Wait(Reason::Sealing(_))));
 }
 
-/// A record or two of the old primary's last moment: the target had sealed before, and another one took its place.
+/// The target may have sealed before the old primary's last records. It must still be the one
+/// promoted.
 #[test]
 fn the_target_fetches_the_little_that_it_lacks() {
-    let mut look = asked(RequestKind::Switchover {
+    let mut fixture = asked(RequestKind::Switchover {
         to: Some(name("c")),
     });
     let step = Step::Moving { to: name("c") };
-    done(&mut look.state, Command::Step { id: id(), step });
-    revoke(&mut look.state);
-    look.silent("a").sealed("b", 200);
-    look.sealed("c", 190);
-    let (verdict, code) = look.verdict();
+    done(&mut fixture.state, Command::Step { id: id(), step });
+    revoke(&mut fixture.state);
+    fixture.silent("a").sealed("b", 200);
+    fixture.sealed("c", 190);
+    let (verdict, code) = fixture.verdict();
     assert_eq!(code, "fast-forward");
     let Verdict::Propose(command, _) = verdict else {
         panic!("{verdict:?}")
     };
-    assert!(matches!(&*command, Command::FastForward(it) if it.member == name("c")));
-    done(&mut look.state, *command);
-    look.sealed("c", 200);
-    let (verdict, _) = look.verdict();
+    assert!(matches!(&*command, Command::FastForward(payload) if payload.member == name("c")));
+    done(&mut fixture.state, *command);
+    fixture.sealed("c", 200);
+    let (verdict, _) = fixture.verdict();
     assert!(
         matches!(&verdict, Verdict::Propose(command, _)
-        if matches!(&**command, Command::Grant(it) if it.member == name("c"))),
+        if matches!(&**command, Command::Grant(payload) if payload.member == name("c"))),
         "{verdict:?}"
     );
 }

@@ -1,5 +1,6 @@
-//! A standby that has WAL and does not replay it (a pause, an apply delay, a query in its way): it
-//! seals, it counts, others fetch what it has, and it is promoted last, after it has replayed all.
+//! A standby whose replay is held by a pause, an apply delay or a recovery conflict. It seals,
+//! counts as synchronous and serves WAL to others. It is the last choice for promotion, and must
+//! replay all its WAL first.
 
 use std::collections::BTreeMap;
 
@@ -17,19 +18,19 @@ use cluster_core::model::{
 use crate::cluster::{done, grant, name, put, revoke, rule, seal, serving};
 use crate::decisions::{Look, standby};
 
-/// Received up to here, replayed up to `replayed`, following nobody.
+/// Returns a detached standby whose replay is held at `replayed`.
 fn held(received: u64, replayed: u64) -> Standby {
-    let PostgresStatus::Standby(mut it) = standby(received) else {
-        panic!("no standby")
+    let PostgresStatus::Standby(mut status) = standby(received) else {
+        panic!("expected a standby")
     };
-    it.receiver = None;
-    it.replayed = Lsn(replayed);
-    it.at_end_of_wal = false;
-    it.replay_is_held = true;
-    it
+    status.receiver = None;
+    status.replayed = Lsn(replayed);
+    status.at_end_of_wal = false;
+    status.replay_is_held = true;
+    status
 }
 
-/// What member b does that has promised epoch 2.
+/// Returns the action of member b, which has promised epoch 2.
 fn asked(state: &ClusterState, standby: Standby, seal: Option<&SealReport>) -> Action {
     let set = ProcessSet {
         guard_answers: true,
@@ -38,7 +39,7 @@ fn asked(state: &ClusterState, standby: Standby, seal: Option<&SealReport>) -> A
     acts(state, &PostgresStatus::Standby(standby), &set, seal)
 }
 
-/// The same of any server and its processes.
+/// Returns the action of member b for any server status and process set, after promising epoch 2.
 pub fn acts(
     state: &ClusterState,
     postgres: &PostgresStatus,
@@ -48,7 +49,7 @@ pub fn acts(
     acts_having_promised(Epoch(2), state, postgres, set, seal)
 }
 
-/// The same of a member that has promised another epoch.
+/// Returns the action of member b after promising `min_epoch`.
 pub fn acts_having_promised(
     min_epoch: Epoch,
     state: &ClusterState,
@@ -125,7 +126,7 @@ fn a_held_standby_seals_by_its_files_and_one_that_still_replays_by_its_replay() 
     assert_eq!(asked(&state, replays, None), Action::Idle);
     let known = of_line(200);
     let sealed = asked(&state, held(200, 150), Some(&known));
-    assert_eq!(sealed, Action::Idle, "sealed, and nothing is replayed");
+    assert_eq!(sealed, Action::Idle, "stays sealed without replaying");
 }
 
 #[test]
@@ -142,7 +143,7 @@ fn whoever_is_granted_replays_everything_before_it_is_promoted() {
     );
 }
 
-/// A server that was started anew hands on only what it has replayed.
+/// A restarted standby can send only the WAL that it has replayed.
 #[test]
 fn a_source_replays_only_what_it_could_not_hand_on_otherwise() {
     let mut state = revoked();
@@ -157,7 +158,7 @@ fn a_source_replays_only_what_it_could_not_hand_on_otherwise() {
     done(&mut state, Command::FastForward(Box::new(fetch)));
     let known = of_line(200);
     let running = asked(&state, held(200, 150), Some(&known));
-    assert_eq!(running, Action::Idle, "it streams what it has received");
+    assert_eq!(running, Action::Idle, "a running standby can send all WAL it has received");
     let started = Standby {
         received: None,
         ..held(200, 150)
@@ -169,112 +170,111 @@ fn a_source_replays_only_what_it_could_not_hand_on_otherwise() {
     );
 }
 
-fn chosen(look: &mut Look) -> (Command, &'static str) {
-    match look.verdict() {
+fn chosen(fixture: &mut Look) -> (Command, &'static str) {
+    match fixture.verdict() {
         (Verdict::Propose(command, _), code) => (*command, code),
         other => panic!("{other:?}"),
     }
 }
 
 fn both_sealed(mode: Mode) -> Look {
-    let mut look = Look::new();
-    revoke(&mut look.state);
-    look.state.settings.mode = mode;
-    look.silent("a");
-    look.report("b").postgres = PostgresStatus::Standby(held(200, 150));
-    look.sealed("b", 200);
-    look.sealed("c", 190);
-    look
+    let mut fixture = Look::new();
+    revoke(&mut fixture.state);
+    fixture.state.settings.mode = mode;
+    fixture.silent("a");
+    fixture.report("b").postgres = PostgresStatus::Standby(held(200, 150));
+    fixture.sealed("b", 200);
+    fixture.sealed("c", 190);
+    fixture
 }
 
 #[test]
 fn a_held_standby_that_has_more_is_the_source_for_one_that_replays() {
-    let mut look = both_sealed(Mode::Sync);
-    let (command, code) = chosen(&mut look);
+    let mut fixture = both_sealed(Mode::Sync);
+    let (command, code) = chosen(&mut fixture);
     assert_eq!(code, "fast-forward");
     let Command::FastForward(wanted) = command else {
         panic!("{command:?}")
     };
     assert_eq!((wanted.member, wanted.from), (name("c"), name("b")));
-    // Equal, and the one whose replay is held still comes last.
-    look.sealed("c", 200);
-    let Command::Grant(granted) = chosen(&mut look).0 else {
-        panic!("no grant")
+    // At equal LSNs, the standby with held replay is still the last choice.
+    fixture.sealed("c", 200);
+    let Command::Grant(granted) = chosen(&mut fixture).0 else {
+        panic!("expected a grant")
     };
     assert_eq!(granted.member, name("c"));
 }
 
-/// Found by a scenario on a busy machine: sealing had taken all of the patience, and while the candidate fetched, which
-/// takes its seal away, the held one was promoted.
+/// Fetching WAL drops the candidate's seal. Even if sealing used up the timeout, the held standby
+/// must not be promoted in the meantime.
 #[test]
 fn while_the_candidate_fetches_nobody_else_is_promoted() {
-    let mut look = both_sealed(Mode::Sync);
-    // Nobody but b has confirmed anything, so b alone blocks the rule.
-    look.state.live_rules = vec![rule(1, 1, 1, &["b"])];
-    let (command, _) = chosen(&mut look);
-    done(&mut look.state, command);
-    look.report("c").seal = None;
-    let patience = look.state.settings.seal_patience();
-    look.ended_age = patience * 2;
-    let waits = |look: &Look| match look.verdict() {
+    let mut fixture = both_sealed(Mode::Sync);
+    // Only b is synchronous, so its seal alone blocks the sync quorum.
+    fixture.state.live_rules = vec![rule(1, 1, 1, &["b"])];
+    let (command, _) = chosen(&mut fixture);
+    done(&mut fixture.state, command);
+    fixture.report("c").seal = None;
+    let timeout = fixture.state.settings.seal_patience();
+    fixture.ended_age = timeout * 2;
+    let waits = |fixture: &Look| match fixture.verdict() {
         (Verdict::Wait(_), code) => code,
         other => panic!("{other:?}"),
     };
-    assert_eq!(waits(&look), "fast-forward");
-    // For a time, and as long as it is heard.
-    look.ended_age = patience * 4;
-    let Command::Grant(granted) = chosen(&mut look).0 else {
-        panic!("no grant")
+    assert_eq!(waits(&fixture), "fast-forward");
+    // The wait is limited, and ends if the candidate becomes unreachable.
+    fixture.ended_age = timeout * 4;
+    let Command::Grant(granted) = chosen(&mut fixture).0 else {
+        panic!("expected a grant")
     };
     assert_eq!(granted.member, name("b"));
-    look.ended_age = patience * 2;
-    look.silent("c");
-    let Command::Grant(granted) = chosen(&mut look).0 else {
-        panic!("no grant")
+    fixture.ended_age = timeout * 2;
+    fixture.silent("c");
+    let Command::Grant(granted) = chosen(&mut fixture).0 else {
+        panic!("expected a grant")
     };
     assert_eq!(granted.member, name("b"));
 }
 
 #[test]
 fn a_held_standby_is_promoted_when_nobody_else_can_be() {
-    let mut look = both_sealed(Mode::Sync);
+    let mut fixture = both_sealed(Mode::Sync);
     let never = Tags {
         nofailover: true,
         ..Tags::default()
     };
-    look.tag("c", never);
-    let Command::Grant(granted) = chosen(&mut look).0 else {
-        panic!("no grant")
+    fixture.tag("c", never);
+    let Command::Grant(granted) = chosen(&mut fixture).0 else {
+        panic!("expected a grant")
     };
     assert_eq!((granted.member, granted.start), (name("b"), Lsn(200)));
 }
 
-/// Found by a scenario: it followed the new primary and could not stream from it, and primary after
-/// primary was given up for that.
+/// Otherwise every new primary that the standby cannot stream from would be failed over in turn.
 #[test]
 fn a_held_standby_that_cannot_attach_leaves_the_rule_and_the_primary_is_not_blamed() {
-    let mut look = Look::new();
-    look.report("b").postgres = PostgresStatus::Standby(held(200, 150));
-    look.late("b", 9_000).late("c", 9_000).silent("c");
-    look.of("b").is_connected = false;
-    look.proposes(&rule(2, 1, 0, &[]), "degrade");
+    let mut fixture = Look::new();
+    fixture.report("b").postgres = PostgresStatus::Standby(held(200, 150));
+    fixture.late("b", 9_000).late("c", 9_000).silent("c");
+    fixture.of("b").is_connected = false;
+    fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
     let PostgresStatus::Standby(receives) = standby(200) else {
-        panic!("no standby")
+        panic!("expected a standby")
     };
-    let mut look = Look::new();
-    look.report("b").postgres = PostgresStatus::Standby(Standby {
+    let mut fixture = Look::new();
+    fixture.report("b").postgres = PostgresStatus::Standby(Standby {
         replay_is_held: true,
         ..receives
     });
-    assert!(look.passes(), "it receives, so it confirms");
+    assert!(fixture.passes(), "a standby that receives WAL also acknowledges it");
 }
 
-/// In `async` nothing is fetched from another member.
+/// In `async` mode, candidates do not fetch WAL from other members.
 #[test]
 fn in_async_what_only_a_held_standby_has_is_not_left_behind() {
-    let mut look = both_sealed(Mode::Async);
-    let Command::Grant(granted) = chosen(&mut look).0 else {
-        panic!("no grant")
+    let mut fixture = both_sealed(Mode::Async);
+    let Command::Grant(granted) = chosen(&mut fixture).0 else {
+        panic!("expected a grant")
     };
     assert_eq!(granted.member, name("b"));
 }

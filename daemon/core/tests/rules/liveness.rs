@@ -20,53 +20,53 @@ use crate::cluster::{done, name, revoke};
 use crate::decisions::{Look, primary, report, standby};
 use crate::room::with_view;
 
-fn summary(look: &Look) -> &'static str {
-    look.asked(&[], summarize).reason().code()
+fn summary(fixture: &Look) -> &'static str {
+    fixture.asked(&[], summarize).reason().code()
 }
 
 #[test]
 fn a_request_times_out_while_an_earlier_rule_waits() {
-    let mut look = Look::new();
+    let mut fixture = Look::new();
     let id = RequestId("r".to_owned());
     let kind = RequestKind::Reload { member: name("a") };
     let by = "operator".to_owned();
-    look.ages.insert(id.clone(), Duration::from_secs(60));
-    done(&mut look.state, Command::Ask { id, kind, by });
-    revoke(&mut look.state);
-    look.silent("a");
-    assert_eq!(summary(&look), "sealing");
-    assert_eq!(look.verdict().1, "request-failed");
+    fixture.ages.insert(id.clone(), Duration::from_secs(60));
+    done(&mut fixture.state, Command::Ask { id, kind, by });
+    revoke(&mut fixture.state);
+    fixture.silent("a");
+    assert_eq!(summary(&fixture), "sealing");
+    assert_eq!(fixture.verdict().1, "request-failed");
 }
 
 #[test]
 fn the_leader_does_not_report_all_well_while_a_member_is_failing() {
     assert_eq!(summary(&Look::new()), "all-well");
     let faults: [fn(&mut Look); 3] = [
-        |look| _ = look.silent("c"),
-        |look| look.report("c").postgres = PostgresStatus::Empty,
-        |look| {
+        |fixture| _ = fixture.silent("c"),
+        |fixture| fixture.report("c").postgres = PostgresStatus::Empty,
+        |fixture| {
             let failed = CheckResult::failed("cause", "remedy");
-            look.report("a")
+            fixture.report("a")
                 .health
                 .checks
                 .insert("any".to_owned(), failed);
         },
     ];
     for fault in faults {
-        let mut look = Look::new();
-        fault(&mut look);
-        assert_eq!(summary(&look), "degraded");
+        let mut fixture = Look::new();
+        fault(&mut fixture);
+        assert_eq!(summary(&fixture), "degraded");
     }
 }
 
 #[test]
 fn a_primary_that_has_less_than_it_sent_does_not_count_as_sealed() {
-    let mut look = Look::new();
-    revoke(&mut look.state);
-    look.silent("c").sealed("b", 200);
+    let mut fixture = Look::new();
+    revoke(&mut fixture.state);
+    fixture.silent("c").sealed("b", 200);
     for (end, seals) in [(200, 2), (192, 1)] {
-        look.sealed("a", end);
-        assert_eq!(look.asked(&[], assess).sealed.len(), seals);
+        fixture.sealed("a", end);
+        assert_eq!(fixture.asked(&[], assess).sealed.len(), seals);
     }
 }
 
@@ -83,33 +83,33 @@ fn a_flush_that_may_end_inside_a_record_is_no_mark() {
 
 #[test]
 fn a_new_feature_needs_every_member() {
-    let mut look = Look::new();
-    let check = |look: &Look, version| feature::check(version, &look.state, &look.reports);
-    assert_eq!(check(&look, Command::SettleLease.feature_version()), Ok(()));
+    let mut fixture = Look::new();
+    let check = |fixture: &Look, version| feature::check(version, &fixture.state, &fixture.reports);
+    assert_eq!(check(&fixture, Command::SettleLease.feature_version()), Ok(()));
     for member in ["a", "b", "c"] {
-        let refusal = check(&look, FEATURE_VERSION).expect_err("an older member");
+        let refusal = check(&fixture, FEATURE_VERSION).expect_err("an older member");
         assert!(
             refusal
                 .to_string()
                 .contains(&format!("clusterd on {member}"))
         );
-        look.report(member).health.feature_version = Some(FEATURE_VERSION);
+        fixture.report(member).health.feature_version = Some(FEATURE_VERSION);
     }
-    assert_eq!(check(&look, FEATURE_VERSION), Ok(()));
-    look.reports.remove(&name("c"));
-    assert!(check(&look, FEATURE_VERSION).is_err());
+    assert_eq!(check(&fixture, FEATURE_VERSION), Ok(()));
+    fixture.reports.remove(&name("c"));
+    assert!(check(&fixture, FEATURE_VERSION).is_err());
 }
 
 #[test]
 fn failed_clones_back_off_until_the_standby_streams() {
-    let (look, health) = (Look::new(), Health::default());
+    let (fixture, health) = (Look::new(), Health::default());
     let review = |retries: &mut Retries, postgres: &PostgresStatus| {
         with_view(
-            &look.state,
+            &fixture.state,
             postgres,
             None,
             false,
-            &look.reports,
+            &fixture.reports,
             &health,
             |view| retries.review(view, decide_member(view)),
         )

@@ -1,5 +1,6 @@
-//! Lower values of what recovery does not lower: the primary stops cleanly, records them under its next
-//! Grant, and is promoted from behind the record; whatever is not as it must be, it starts as ever.
+//! Lowering parameters that recovery cannot lower. The primary stops cleanly, records the new
+//! values under its next grant, and is promoted after that record. If any precondition fails, it
+//! starts normally.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::decisions::{Look, STARTED, primary, standby};
 
 const NOW: Moment = Moment(Duration::from_secs(100));
 
-/// Member a and what it sees.
+/// The local state of member a.
 struct Member {
     state: ClusterState,
     durable: Durable,
@@ -48,7 +49,7 @@ fn held(of_unix_ms: u64, is_held: bool) -> Health {
     }
 }
 
-/// Primary of epoch 1, to be restarted; it has a lower value than WAL has recorded.
+/// Returns the primary of epoch 1 with a restart requested and a lower value than WAL has recorded.
 fn asked_to_restart() -> Member {
     let mut state = serving();
     restart(&mut state);
@@ -82,13 +83,13 @@ fn restart(state: &mut ClusterState) {
     done(state, Command::Step { id, step });
 }
 
-/// It has stopped for that, ends at 0/12C, and is granted epoch 2.
+/// Returns the member after it has stopped at 0/12C and been granted epoch 2.
 fn granted_again() -> Member {
     let mut member = asked_to_restart();
     revoke(&mut member.state);
-    let line = |it: &str, end| SealReport {
+    let line = |grantee: &str, end| SealReport {
         timeline: TimelineId(2),
-        ..seal(it, 2, end)
+        ..seal(grantee, 2, end)
     };
     let sealed = vec![line("a", 300), line("b", 200), line("c", 200)];
     let again = grant(&member.state, "a", rule(2, 2, 1, &["b", "c"]), sealed);
@@ -114,13 +115,13 @@ fn stopped() -> Stopped {
     }
 }
 
-/// Sealed, with its WAL ending here.
+/// Returns a sealed standby whose WAL ends at `end`.
 fn sealed(end: u64) -> PostgresStatus {
-    let PostgresStatus::Standby(mut it) = standby(end) else {
-        panic!("no standby")
+    let PostgresStatus::Standby(mut status) = standby(end) else {
+        panic!("expected a standby")
     };
-    it.receiver = None;
-    PostgresStatus::Standby(it)
+    status.receiver = None;
+    PostgresStatus::Standby(status)
 }
 
 impl Member {
@@ -205,7 +206,7 @@ fn it_stays_stopped_for_its_grant_and_not_for_ever() {
         ..seal("a", 2, 300)
     });
     let state = &PostgresStatus::Stopped(stopped());
-    // What it held is given back first.
+    // The member releases its epoch first.
     let epoch = Epoch(1);
     let release = Command::Release {
         epoch,
@@ -247,20 +248,20 @@ fn lower_values_are_recorded_once_by_the_former_primary_after_a_clean_stop() {
     assert_eq!(acts(&member, elsewhere), Action::StartSealed);
     let mut other = granted_again();
     for run in [LoweringRun::Failed, LoweringRun::Recorded(Lsn(400))] {
-        other.lowering = other.lowering.map(|it| Lowering { run, ..it });
+        other.lowering = other.lowering.map(|lowering| Lowering { run, ..lowering });
         assert_eq!(acts(&other, stopped()), Action::StartSealed, "once");
     }
     other.lowering = None;
-    assert_eq!(acts(&other, stopped()), Action::StartSealed, "a new daemon");
+    assert_eq!(acts(&other, stopped()), Action::StartSealed, "after a daemon restart");
 }
 
 #[test]
 fn it_is_promoted_from_behind_its_record_and_by_nobody_who_does_not_know_of_it() {
     let mut member = granted_again();
     let recorded = LoweringRun::Recorded(Lsn(400));
-    member.lowering = member.lowering.map(|it| Lowering {
+    member.lowering = member.lowering.map(|lowering| Lowering {
         run: recorded,
-        ..it
+        ..lowering
     });
     let promotion = Action::Promote {
         epoch: Epoch(2),
@@ -268,34 +269,34 @@ fn it_is_promoted_from_behind_its_record_and_by_nobody_who_does_not_know_of_it()
         start: Lsn(400),
     };
     assert_eq!(member.acts(&sealed(400)), promotion);
-    let gives_back = Action::MarkUsed { epoch: Epoch(2) };
+    let abandon_grant = Action::MarkUsed { epoch: Epoch(2) };
     for end in [300, 408] {
-        assert_eq!(member.acts(&sealed(end)), gives_back, "not at {end}");
+        assert_eq!(member.acts(&sealed(end)), abandon_grant, "not at {end}");
     }
     member.lowering = None;
-    assert_eq!(member.acts(&sealed(400)), gives_back, "a new daemon");
+    assert_eq!(member.acts(&sealed(400)), abandon_grant, "after a daemon restart");
 }
 
 #[test]
 fn the_leader_revokes_a_restart_only_when_the_primary_does_not_stop_by_itself() {
-    let revoked = |look: &Look| {
-        matches!(look.verdict(), (Verdict::Propose(command, _), _)
+    let revoked = |fixture: &Look| {
+        matches!(fixture.verdict(), (Verdict::Propose(command, _), _)
             if matches!(*command, Command::Revoke { .. }))
     };
-    let mut look = Look::new();
-    restart(&mut look.state);
-    assert!(revoked(&look));
-    look.report("a").health = held(STARTED, true);
-    assert!(!revoked(&look), "it stops by itself");
-    look.report("a").health = Health {
+    let mut fixture = Look::new();
+    restart(&mut fixture.state);
+    assert!(revoked(&fixture));
+    fixture.report("a").health = held(STARTED, true);
+    assert!(!revoked(&fixture), "the primary stops by itself");
+    fixture.report("a").health = Health {
         feature_version: Some(CLEAN_RESTART),
         ..Health::default()
     };
     assert!(
-        !revoked(&look),
-        "it has nothing to lower, and stops by itself"
+        !revoked(&fixture),
+        "the primary stops by itself even with nothing to lower"
     );
     let late = Duration::from_secs(601);
-    look.ages.insert(RequestId("r".to_owned()), late);
-    assert!(revoked(&look), "it did not");
+    fixture.ages.insert(RequestId("r".to_owned()), late);
+    assert!(revoked(&fixture), "the primary did not stop in time");
 }

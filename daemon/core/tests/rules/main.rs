@@ -1,4 +1,4 @@
-//! Rules of durability: the commands, the leader's decisions, the primary's steps.
+//! Tests of the core's commands, the leader's decisions and the members' decisions.
 
 mod armed;
 mod backups;

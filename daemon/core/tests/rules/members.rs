@@ -1,4 +1,4 @@
-//! Members that come and go.
+//! Adding and removing members.
 
 use cluster_core::change::command::{COMMAND_VERSION, Rejected, Stamp};
 use cluster_core::change::{Applied, Command, apply, invariants};
@@ -10,7 +10,7 @@ use cluster_core::model::{ClusterState, MemberKind, NodeId};
 use crate::cluster::{name, rule};
 use crate::decisions::Look;
 
-/// At its own place in the log, because ids are made of it.
+/// Commits at a given log index, from which node IDs are derived.
 fn commit(state: &mut ClusterState, index: u64, command: Command) -> Result<Applied, Rejected> {
     let stamp = Stamp {
         version: COMMAND_VERSION,
@@ -20,7 +20,7 @@ fn commit(state: &mut ClusterState, index: u64, command: Command) -> Result<Appl
     let before = state.clone();
     let result = apply(state, index, &stamp);
     if result.is_err() {
-        assert_eq!(*state, before, "a refused command changes nothing");
+        assert_eq!(*state, before, "a rejected command must not change the state");
     }
     assert_eq!(invariants::check(state), Vec::<String>::new());
     result
@@ -43,12 +43,12 @@ fn remove(member: &str, force: bool) -> Command {
     }
 }
 
-/// What is done with Raft's nodes, and the code of the reason.
-fn nodes(look: &Look, voters: &[u64], learners: &[(u64, bool)]) -> (Option<VoterChange>, String) {
+/// Returns the leader's membership change and its reason code.
+fn nodes(fixture: &Look, voters: &[u64], learners: &[(u64, bool)]) -> (Option<VoterChange>, String) {
     let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
     let learners: Vec<(NodeId, bool)> =
-        learners.iter().map(|(id, it)| (NodeId(*id), *it)).collect();
-    look.asked(&voters, |view| {
+        learners.iter().map(|(id, caught_up)| (NodeId(*id), *caught_up)).collect();
+    fixture.asked(&voters, |view| {
         let view = ClusterView {
             learners: &learners,
             ..view.clone()
@@ -63,46 +63,46 @@ fn nodes(look: &Look, voters: &[u64], learners: &[(u64, bool)]) -> (Option<Voter
 
 #[test]
 fn a_new_host_catches_up_and_then_votes_beside_the_others() {
-    let mut look = Look::new();
-    assert_eq!(commit(&mut look.state, 70, add("d")), Ok(Applied::Changed));
+    let mut fixture = Look::new();
+    assert_eq!(commit(&mut fixture.state, 70, add("d")), Ok(Applied::Changed));
     assert_eq!(
-        commit(&mut look.state, 71, add("d")),
+        commit(&mut fixture.state, 71, add("d")),
         Ok(Applied::Unchanged),
-        "asked again"
+        "repeated request"
     );
     let joining = |change| (Some(change), "joining".to_owned());
     let peer = "d.example:8009".to_owned();
     let node = NodeId(70);
     let learner = VoterChange::AddLearner { node, peer };
-    assert_eq!(nodes(&look, &[0, 1, 2], &[]), joining(learner));
+    assert_eq!(nodes(&fixture, &[0, 1, 2], &[]), joining(learner));
     let waits = (None, "joining".to_owned());
-    assert_eq!(nodes(&look, &[0, 1, 2], &[(70, false)]), waits);
+    assert_eq!(nodes(&fixture, &[0, 1, 2], &[(70, false)]), waits);
     let votes = joining(VoterChange::Add(node));
-    assert_eq!(nodes(&look, &[0, 1, 2], &[(70, true)]), votes);
-    assert_eq!(nodes(&look, &[0, 1, 2, 70], &[]), waits, "it is told");
-    let told = Command::Replaced { member: name("d") };
-    assert_eq!(commit(&mut look.state, 72, told), Ok(Applied::Changed));
-    assert_eq!(nodes(&look, &[0, 1, 2, 70], &[]), (None, String::new()));
-    let what: Vec<&str> = look
+    assert_eq!(nodes(&fixture, &[0, 1, 2], &[(70, true)]), votes);
+    assert_eq!(nodes(&fixture, &[0, 1, 2, 70], &[]), waits, "the join is recorded next");
+    let joined = Command::Replaced { member: name("d") };
+    assert_eq!(commit(&mut fixture.state, 72, joined), Ok(Applied::Changed));
+    assert_eq!(nodes(&fixture, &[0, 1, 2, 70], &[]), (None, String::new()));
+    let events: Vec<&str> = fixture
         .state
         .history
         .iter()
-        .map(|it| it.what.as_str())
+        .map(|entry| entry.what.as_str())
         .collect();
     assert!(
-        what.ends_with(&["member-added", "member-joined"]),
-        "{what:?}"
+        events.ends_with(&["member-added", "member-joined"]),
+        "{events:?}"
     );
 }
 
 #[test]
 fn a_name_and_an_address_belong_to_one_member() {
-    let mut look = Look::new();
-    let why = commit(&mut look.state, 70, add("b")).expect_err("b is there");
-    assert!(why.to_string().contains("members replace b"), "{why}");
-    commit(&mut look.state, 70, add("d")).expect("d is new");
+    let mut fixture = Look::new();
+    let error = commit(&mut fixture.state, 70, add("b")).expect_err("b already exists");
+    assert!(error.to_string().contains("members replace b"), "{error}");
+    commit(&mut fixture.state, 70, add("d")).expect("d is new");
     let Command::AddMember { kind, peer, by, .. } = add("d") else {
-        unreachable!("made above");
+        unreachable!("`add` returns `AddMember`");
     };
     let member = name("e");
     let same = Command::AddMember {
@@ -111,54 +111,54 @@ fn a_name_and_an_address_belong_to_one_member() {
         peer,
         by,
     };
-    let why = commit(&mut look.state, 71, same).expect_err("the address is taken");
-    assert_eq!(why.to_string(), "d listens on d.example:8009");
+    let error = commit(&mut fixture.state, 71, same).expect_err("the address is in use");
+    assert_eq!(error.to_string(), "member d already uses the address d.example:8009");
 }
 
 #[test]
 fn a_member_that_nobody_needs_is_forgotten_and_its_node_leaves() {
-    let mut look = Look::new();
-    commit(&mut look.state, 70, add("d")).expect("d is new");
-    look.state
+    let mut fixture = Look::new();
+    commit(&mut fixture.state, 70, add("d")).expect("d is new");
+    fixture.state
         .settings
         .zones
         .insert(name("d"), "east".to_owned());
-    commit(&mut look.state, 71, remove("d", false)).expect("nobody needs d");
-    assert!(!look.state.members.contains_key(&name("d")));
-    assert!(look.state.settings.zones.is_empty(), "nor its settings");
+    commit(&mut fixture.state, 71, remove("d", false)).expect("d is not needed");
+    assert!(!fixture.state.members.contains_key(&name("d")));
+    assert!(fixture.state.settings.zones.is_empty(), "the member's settings are removed too");
     let retiring = |node| {
         (
             Some(VoterChange::Remove(NodeId(node))),
             "retiring".to_owned(),
         )
     };
-    assert_eq!(nodes(&look, &[0, 1, 2, 70], &[]), retiring(70));
-    assert_eq!(nodes(&look, &[0, 1, 2], &[(70, false)]), retiring(70));
-    assert_eq!(nodes(&look, &[0, 1, 2], &[]), (None, String::new()));
+    assert_eq!(nodes(&fixture, &[0, 1, 2, 70], &[]), retiring(70));
+    assert_eq!(nodes(&fixture, &[0, 1, 2], &[(70, false)]), retiring(70));
+    assert_eq!(nodes(&fixture, &[0, 1, 2], &[]), (None, String::new()));
     assert_eq!(
-        commit(&mut look.state, 72, remove("d", false)),
+        commit(&mut fixture.state, 72, remove("d", false)),
         Err(Rejected::UnknownMember(name("d")))
     );
 }
 
 #[test]
 fn nobody_is_forgotten_who_may_have_what_was_acknowledged() {
-    let mut look = Look::new();
-    let mut refused = |member: &str, force: bool| {
-        let why = commit(&mut look.state, 70, remove(member, force));
-        why.expect_err("it is needed").to_string()
+    let mut fixture = Look::new();
+    let mut rejection = |member: &str, force: bool| {
+        let error = commit(&mut fixture.state, 70, remove(member, force));
+        error.expect_err("the member is needed").to_string()
     };
-    let why = refused("a", true);
-    assert!(why.contains("a is the primary: hand over first"), "{why}");
-    let why = refused("b", true);
-    assert!(why.contains("commits may count on b"), "{why}");
-    look.state.live_rules = vec![rule(1, 1, 1, &["b"])];
-    let why = commit(&mut look.state, 70, remove("c", false)).expect_err("two are left");
-    assert!(why.to_string().contains("--force does it anyway"), "{why}");
+    let error = rejection("a", true);
+    assert!(error.contains("a is the primary: switch over first"), "{error}");
+    let error = rejection("b", true);
+    assert!(error.contains("b is in the synchronous quorum"), "{error}");
+    fixture.state.live_rules = vec![rule(1, 1, 1, &["b"])];
+    let error = commit(&mut fixture.state, 70, remove("c", false)).expect_err("only two members would remain");
+    assert!(error.to_string().contains("use --force to proceed anyway"), "{error}");
     let mut alone = Look::new();
     alone.state.live_rules = vec![rule(1, 1, 1, &["b"])];
-    commit(&mut alone.state, 70, remove("c", true)).expect("by force");
-    crate::cluster::revoke(&mut look.state);
-    let why = commit(&mut look.state, 71, remove("c", true)).expect_err("there is no primary");
-    assert!(why.to_string().contains("there is no primary"), "{why}");
+    commit(&mut alone.state, 70, remove("c", true)).expect("forced removal");
+    crate::cluster::revoke(&mut fixture.state);
+    let error = commit(&mut fixture.state, 71, remove("c", true)).expect_err("there is no primary");
+    assert!(error.to_string().contains("there is no primary"), "{error}");
 }

@@ -1,4 +1,5 @@
-//! The whole cluster put back: only the copy counts then, and everything of before counts again when it is undone.
+//! In-place restore: only the restored copy counts, and the earlier data counts again after an
+//! undo.
 
 use cluster_core::change::{Applied, Command, Rejected};
 use cluster_core::model::restore::{RestoreTarget, RestoreWish, RestoredCopy};
@@ -19,7 +20,7 @@ fn id() -> RequestId {
 }
 
 fn begin(of: &str, member: &str) -> Command {
-    let wish = RestoreWish {
+    let spec = RestoreWish {
         target: RestoreTarget::Lsn(Lsn(150)),
         backup: None,
         member: name(member),
@@ -27,11 +28,11 @@ fn begin(of: &str, member: &str) -> Command {
     };
     Command::BeginRestore {
         id: RequestId(of.to_owned()),
-        wish: Box::new(wish),
+        wish: Box::new(spec),
     }
 }
 
-/// Ends at 0/96 of the timeline that a serves.
+/// Reports a copy that ends at 0/96 on a's timeline.
 fn copied(member: &str) -> Command {
     let copy = RestoredCopy {
         incarnation: Incarnation(9),
@@ -61,7 +62,7 @@ fn confirm() -> Command {
     Command::ConfirmRestore { id: id(), by }
 }
 
-/// b has the copy in its place, and is granted epoch 2.
+/// Returns a cluster in which b has swapped in the copy and is granted epoch 2.
 fn restored() -> ClusterState {
     let mut state = serving();
     done(&mut state, begin("r1", "b"));
@@ -99,14 +100,14 @@ fn nothing_changes_before_the_copy_is_there_and_one_is_made_at_a_time() {
     let rules = state.live_rules.clone();
     done(&mut state, begin("r1", "b"));
     assert_eq!(commit(&mut state, begin("r1", "b")), Ok(Applied::Unchanged));
-    let second = commit(&mut state, begin("r2", "c")).expect_err("one is open");
+    let second = commit(&mut state, begin("r2", "c")).expect_err("a restore is already open");
     assert!(second.to_string().contains("restore undo"), "{second}");
-    assert!(commit(&mut state, copied("c")).is_err(), "b makes it");
+    assert!(commit(&mut state, copied("c")).is_err(), "only b prepares the copy");
     assert!(commit(&mut state, turn()).is_err(), "there is no copy");
-    assert!(commit(&mut state, confirm()).is_err(), "nothing to keep");
+    assert!(commit(&mut state, confirm()).is_err(), "there is nothing to confirm");
     done(&mut state, undo());
     assert_eq!((&state.live_rules, &state.trunk), (&rules, &None));
-    assert!(commit(&mut state, copied("b")).is_err(), "called off");
+    assert!(commit(&mut state, copied("b")).is_err(), "the restore was cancelled");
     done(&mut state, begin("r2", "c"));
 }
 
@@ -135,27 +136,27 @@ fn only_the_copy_is_granted_however_much_others_have() {
     done(&mut state, turn());
     let both = vec![seal("a", 2, 200), seal("c", 2, 200)];
     let longer = grant(&state, "a", rule(3, 2, 1, &["c"]), both);
-    let refused = put(&mut state, longer);
+    let rejected = put(&mut state, longer);
     assert!(
-        matches!(refused, Err(Rejected::BadSeal { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(Rejected::BadSeal { .. })),
+        "{rejected:?}"
     );
-    // What b had before is no better.
+    // b's pre-restore data is rejected too.
     let old = grant(&state, "b", rule(3, 2, 1, &[]), vec![seal("b", 2, 200)]);
-    let refused = put(&mut state, old);
+    let rejected = put(&mut state, old);
     assert!(
-        matches!(refused, Err(Rejected::BadSeal { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(Rejected::BadSeal { .. })),
+        "{rejected:?}"
     );
 }
 
-/// What was before may be all that is left.
+/// The pre-restore data may be the only copy left.
 #[test]
 fn a_restore_whose_primary_is_lost_can_be_undone_and_not_confirmed() {
     let mut state = opened();
     revoke(&mut state);
-    let why = commit(&mut state, confirm()).expect_err("its only copy may be gone");
-    assert!(why.to_string().contains("restore undo"), "{why}");
+    let error = commit(&mut state, confirm()).expect_err("the only restored copy may be lost");
+    assert!(error.to_string().contains("restore undo"), "{error}");
     done(&mut state, undo());
     done(&mut state, turn());
 }
@@ -165,18 +166,18 @@ fn what_was_given_up_never_counts_again() {
     let mut state = opened();
     done(&mut state, confirm());
     assert_eq!(commit(&mut state, confirm()), Ok(Applied::Unchanged));
-    assert!(commit(&mut state, undo()).is_err(), "it is given up");
+    assert!(commit(&mut state, undo()).is_err(), "a confirmed restore cannot be undone");
     let counts = |timeline, end| {
-        let life = Incarnation(1);
-        state.counts((&name("c"), life), (TimelineId(timeline), Lsn(end)))
+        let incarnation = Incarnation(1);
+        state.counts((&name("c"), incarnation), (TimelineId(timeline), Lsn(end)))
     };
-    assert!(!counts(2, 200), "c was away all the time, and has more");
+    assert!(!counts(2, 200), "c missed the restore and has later WAL");
     assert!(
         counts(2, 150) && counts(1, 90),
-        "a beginning of what was restored"
+        "a prefix of the restored WAL"
     );
-    assert!(counts(3, 180), "it followed since then");
-    assert!(!counts(7, 10), "nobody knows that timeline");
+    assert!(counts(3, 180), "c has followed the new generation");
+    assert!(!counts(7, 10), "unknown timeline");
 }
 
 #[test]
@@ -190,28 +191,28 @@ fn undone_what_was_before_counts_again_with_its_rules() {
     done(&mut state, turn());
     assert_eq!(state.live_rules, before);
     assert_eq!(
-        state.restore.as_ref().map(|it| &it.stage),
+        state.restore.as_ref().map(|restore| &restore.stage),
         Some(&RestoreStage::Undone)
     );
     let again = commit(&mut state, begin("r2", "a"));
     assert!(
         again.is_err(),
-        "members still have to put back what they had"
+        "members have yet to swap back their pre-restore data"
     );
-    // Its seal would be of the restored data.
+    // b's seal refers to the restored data.
     let mut own = seal("b", 3, 190);
     own.incarnation = Incarnation(9);
     let mut again = grant(&state, "b", rule(5, 3, 1, &[]), vec![own]);
     again.incarnation = Incarnation(9);
-    assert!(put(&mut state, again).is_err(), "that was undone");
-    // c alone does not prove that it has everything of before; a does.
+    assert!(put(&mut state, again).is_err(), "the restore was undone");
+    // c's seal alone does not block the pre-restore sync quorum. a's does.
     let mut last = seal("c", 3, 190);
     last.timeline = TimelineId(2);
     let alone = grant(&state, "c", rule(5, 3, 1, &[]), vec![last.clone()]);
-    let refused = put(&mut state, alone);
+    let rejected = put(&mut state, alone);
     assert!(
-        matches!(refused, Err(Rejected::NotBlocked { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(Rejected::NotBlocked { .. })),
+        "{rejected:?}"
     );
     let mut first = seal("a", 3, 200);
     first.timeline = TimelineId(2);
@@ -220,7 +221,7 @@ fn undone_what_was_before_counts_again_with_its_rules() {
     assert_eq!(state.last_rule, RuleId(5));
     assert!(
         commit(&mut state, begin("r2", "a")).is_err(),
-        "not open yet"
+        "the primary is not open yet"
     );
 }
 
@@ -232,24 +233,24 @@ fn nobody_moves_the_primary_meanwhile() {
         kind: cluster_core::model::RequestKind::Failover { to: name("c") },
         by: String::new(),
     };
-    let refused = commit(&mut state, ask).expect_err("a restore is under way");
-    assert!(refused.to_string().contains("restore status"), "{refused}");
+    let rejected = commit(&mut state, ask).expect_err("a restore is in progress");
+    assert!(rejected.to_string().contains("restore status"), "{rejected}");
 }
 
 #[test]
 fn what_nobody_has_any_more_is_not_gone_back_to() {
-    let mut seen = Look::at(opened());
-    let ask = |seen: &Look| seen.asked(&[], cannot_undo);
-    for (member, report) in &mut seen.reports {
+    let mut fixture = Look::at(opened());
+    let undo_obstacle = |fixture: &Look| fixture.asked(&[], cannot_undo);
+    for (member, report) in &mut fixture.reports {
         report.report.incarnation = None;
         report.report.postgres = PostgresStatus::Empty;
         report.report.health.keeps_aside = (*member == name("b")).then(id);
     }
-    assert_eq!(ask(&seen), None, "b keeps it");
-    let b = seen.reports.get_mut(&name("b")).expect("b");
+    assert_eq!(undo_obstacle(&fixture), None, "b has its pre-restore data");
+    let b = fixture.reports.get_mut(&name("b")).expect("b");
     b.report.health.keeps_aside = None;
-    assert!(ask(&seen).is_some_and(|why| why.contains("no member has")));
-    let c = seen.reports.get_mut(&name("c")).expect("c");
+    assert!(undo_obstacle(&fixture).is_some_and(|error| error.contains("no member has")));
+    let c = fixture.reports.get_mut(&name("c")).expect("c");
     c.age = std::time::Duration::from_secs(60);
-    assert!(ask(&seen).is_some_and(|why| why.ends_with("not heard: c")));
+    assert!(undo_obstacle(&fixture).is_some_and(|error| error.ends_with("unreachable: c")));
 }

@@ -1,4 +1,4 @@
-//! A directory that was rewound and is not consistent yet.
+//! A rewound data directory that is not yet consistent.
 
 use cluster_core::decide::Action;
 use cluster_core::model::postgres::Follows;
@@ -9,8 +9,8 @@ use crate::cluster::{name, serving};
 use crate::decisions::standby;
 use crate::held::acts_having_promised;
 
-/// Found by chaos: the source of a rewind was killed with WAL that nobody else had, up to which the rewound
-/// copy had to replay. It was starting for ever.
+/// A rewound server must replay up to its source's end of WAL. If that WAL is lost with the source,
+/// the server would never finish starting.
 #[test]
 fn a_rewound_server_whose_source_is_no_longer_the_primary_is_stopped_to_be_cloned() {
     let state = serving();
@@ -28,7 +28,8 @@ fn a_rewound_server_whose_source_is_no_longer_the_primary_is_stopped_to_be_clone
     assert_eq!(act(starting(None)), Action::Idle);
 }
 
-/// [X23]: raised by whoever is primary by now, or by a start that came before the others'.
+/// The parameter may have been raised on a new primary, or on one that restarted before its
+/// standbys.
 #[test]
 fn a_standby_whose_replay_is_paused_for_a_parameter_starts_anew_by_itself() {
     let state = serving();
@@ -38,7 +39,7 @@ fn a_standby_whose_replay_is_paused_for_a_parameter_starts_anew_by_itself() {
     };
     let following = |has_too_little| {
         let PostgresStatus::Standby(mut standby) = standby(200) else {
-            panic!("a standby")
+            panic!("expected a standby")
         };
         standby.follows = Some(Follows {
             member: name("a"),

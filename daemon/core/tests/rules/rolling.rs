@@ -1,4 +1,4 @@
-//! `restart --pending` from beginning to end, and parameters that are taken back.
+//! Rolling restarts (`restart --pending`), and reverting parameters that prevent a start.
 
 use cluster_core::change::{Applied, Command};
 use cluster_core::decide::Verdict;
@@ -14,51 +14,51 @@ fn roll() -> RequestId {
     RequestId("r".to_owned())
 }
 
-/// Everybody streams and waits for a restart.
+/// Returns a cluster in which all standbys stream and all members have a pending restart.
 fn waiting() -> Look {
-    let mut look = Look::new();
+    let mut fixture = Look::new();
     for member in ["a", "b", "c"] {
-        if let PostgresStatus::Standby(standby) = &mut look.report(member).postgres {
+        if let PostgresStatus::Standby(standby) = &mut fixture.report(member).postgres {
             standby.follows = Some(Follows {
                 member: name("a"),
                 epoch: Epoch(1),
             });
         }
-        waits(&mut look, member, &["shared_buffers"]);
+        waits(&mut fixture, member, &["shared_buffers"]);
     }
     done(
-        &mut look.state,
+        &mut fixture.state,
         Command::Ask {
             id: roll(),
             kind: RequestKind::RestartPending,
             by: "root@db1".to_owned(),
         },
     );
-    look
+    fixture
 }
 
-fn waits(look: &mut Look, member: &str, names: &[&str]) {
+fn waits(fixture: &mut Look, member: &str, names: &[&str]) {
     let of_unix_ms = if member == "a" { STARTED } else { 0 };
-    let what = names.iter().map(|it| PendingRestart {
-        name: (*it).to_owned(),
+    let changes = names.iter().map(|parameter| PendingRestart {
+        name: (*parameter).to_owned(),
         from: "128MB".to_owned(),
         to: "1GB".to_owned(),
         is_held: false,
     });
-    let what = what.collect();
-    look.report(member).health.pending_restart = Some(Pending {
+    let changes = changes.collect();
+    fixture.report(member).health.pending_restart = Some(Pending {
         of_unix_ms,
-        what,
+        what: changes,
         ..Pending::default()
     });
 }
 
-/// The next proposal is carried out.
-fn carries_out(look: &mut Look) -> Command {
-    match look.verdict() {
+/// Commits the leader's next proposal.
+fn carries_out(fixture: &mut Look) -> Command {
+    match fixture.verdict() {
         (Verdict::Propose(command, _), _) => {
             assert_eq!(
-                commit(&mut look.state, (*command).clone()),
+                commit(&mut fixture.state, (*command).clone()),
                 Ok(Applied::Changed),
                 "{command:?}"
             );
@@ -68,16 +68,16 @@ fn carries_out(look: &mut Look) -> Command {
     }
 }
 
-/// First it is told whose turn it is, then a request of its own is asked for.
-fn asks(look: &mut Look, number: u32, member: &str, kind: RequestKind) -> RequestId {
+/// Expects the step that names the next member, followed by a request for that member.
+fn asks(fixture: &mut Look, number: u32, member: &str, kind: RequestKind) -> RequestId {
     let step = Step::Rolling {
         member: name(member),
         number,
     };
-    assert_eq!(carries_out(look), Command::Step { id: roll(), step });
-    match carries_out(look) {
-        Command::Ask { id, kind: is, by } => {
-            assert_eq!(is, kind);
+    assert_eq!(carries_out(fixture), Command::Step { id: roll(), step });
+    match carries_out(fixture) {
+        Command::Ask { id, kind: actual, by } => {
+            assert_eq!(actual, kind);
             assert_eq!(by, "root@db1 (restart --pending)");
             id
         }
@@ -85,8 +85,8 @@ fn asks(look: &mut Look, number: u32, member: &str, kind: RequestKind) -> Reques
     }
 }
 
-fn ends(look: &mut Look, id: RequestId, outcome: RequestOutcome) {
-    done(&mut look.state, Command::End { id, outcome });
+fn ends(fixture: &mut Look, id: RequestId, outcome: RequestOutcome) {
+    done(&mut fixture.state, Command::End { id, outcome });
 }
 
 fn well(text: &str) -> RequestOutcome {
@@ -103,64 +103,64 @@ fn restart(member: &str) -> RequestKind {
 
 #[test]
 fn standbys_first_then_a_switchover_and_the_end_tells_all() {
-    let mut look = waiting();
+    let mut fixture = waiting();
     for (number, member) in [(1, "b"), (2, "c")] {
-        let id = asks(&mut look, number, member, restart(member));
-        // One at a time: it leaves the rule first.
-        carries_out_until_rule(&mut look);
-        ends(&mut look, id, well(&format!("restart of {member} done")));
-        waits(&mut look, member, &[]);
+        let id = asks(&mut fixture, number, member, restart(member));
+        // One member at a time, and it leaves the sync quorum first.
+        carries_out_until_rule(&mut fixture);
+        ends(&mut fixture, id, well(&format!("restart of {member} completed")));
+        waits(&mut fixture, member, &[]);
     }
     let to = Some(name("b"));
-    let id = asks(&mut look, 3, "a", RequestKind::Switchover { to });
-    ends(&mut look, id, well("switched over"));
-    waits(&mut look, "a", &[]);
-    let outcome = well("restart of b done; restart of c done; switched over");
+    let id = asks(&mut fixture, 3, "a", RequestKind::Switchover { to });
+    ends(&mut fixture, id, well("switched over"));
+    waits(&mut fixture, "a", &[]);
+    let outcome = well("restart of b completed; restart of c completed; switched over");
     let end = Command::End {
         id: roll(),
         outcome,
     };
-    assert_eq!(carries_out(&mut look), end);
-    assert!(look.passes());
+    assert_eq!(carries_out(&mut fixture), end);
+    assert!(fixture.passes());
 }
 
 #[test]
 fn it_waits_until_others_would_confirm_commits_and_everybody_has_spoken() {
-    let mut look = waiting();
-    // Nothing is known of the new postmaster yet.
-    look.report("c").health.pending_restart = None;
-    assert!(look.passes());
-    waits(&mut look, "c", &[]);
-    look.silent("c");
-    assert!(look.passes(), "c is not heard");
-    let mut look = waiting();
-    look.settings(cluster_core::model::settings::Mode::Sync, 2, 1, &[]);
-    // k = 2 of two standbys: nobody could do better than to restart one.
-    carries_out_until_rule(&mut look);
-    let mut look = waiting();
-    look.state.live_rules[0].set.remove(&name("c"));
+    let mut fixture = waiting();
+    // The new postmaster has not reported its pending changes yet.
+    fixture.report("c").health.pending_restart = None;
+    assert!(fixture.passes());
+    waits(&mut fixture, "c", &[]);
+    fixture.silent("c");
+    assert!(fixture.passes(), "c is unreachable");
+    let mut fixture = waiting();
+    fixture.settings(cluster_core::model::settings::Mode::Sync, 2, 1, &[]);
+    // With `k` = 2 and two standbys, waiting for a replacement would not help.
+    carries_out_until_rule(&mut fixture);
+    let mut fixture = waiting();
+    fixture.state.live_rules[0].set.remove(&name("c"));
     assert!(
-        !matches!(look.verdict(), (Verdict::Propose(command, _), _) if matches!(*command, Command::Step { .. })),
-        "only b confirms"
+        !matches!(fixture.verdict(), (Verdict::Propose(command, _), _) if matches!(*command, Command::Step { .. })),
+        "b is the only synchronous standby"
     );
 }
 
-/// The rule is full without it, and takes it as soon as the next one leaves.
+/// The restarted standby need not be in the sync quorum: it rejoins as soon as the next one leaves.
 #[test]
 fn one_that_was_just_restarted_is_waited_for_until_it_streams_and_no_longer() {
-    let mut look = waiting();
-    waits(&mut look, "b", &[]);
-    look.state.live_rules[0].set.remove(&name("b"));
-    look.of("b").has_failed = true;
-    look.of("b").proven_for_ms = None;
-    assert!(look.passes(), "b does not stream yet");
-    look.of("b").proven_for_ms = Some(100);
-    asks(&mut look, 1, "c", restart("c"));
+    let mut fixture = waiting();
+    waits(&mut fixture, "b", &[]);
+    fixture.state.live_rules[0].set.remove(&name("b"));
+    fixture.of("b").has_failed = true;
+    fixture.of("b").proven_for_ms = None;
+    assert!(fixture.passes(), "b does not stream yet");
+    fixture.of("b").proven_for_ms = Some(100);
+    asks(&mut fixture, 1, "c", restart("c"));
 }
 
-/// With a change of the rule under way no restart is asked for.
-fn carries_out_until_rule(look: &mut Look) {
-    let (verdict, code) = look.verdict();
+/// Asserts that the leader proposes a sync quorum change, not a restart.
+fn carries_out_until_rule(fixture: &mut Look) {
+    let (verdict, code) = fixture.verdict();
     assert!(
         matches!(&verdict, Verdict::Propose(command, _) if matches!(**command, Command::Propose { .. })),
         "{verdict:?} {code}"
@@ -169,60 +169,60 @@ fn carries_out_until_rule(look: &mut Look) {
 
 #[test]
 fn it_fails_with_the_words_of_what_failed_and_goes_no_further() {
-    let mut look = waiting();
-    let id = asks(&mut look, 1, "b", restart("b"));
-    let why = "b is not heard".to_owned();
-    ends(&mut look, id, RequestOutcome::Failed { why });
-    let Command::End { outcome, .. } = carries_out(&mut look) else {
-        panic!("it ends")
+    let mut fixture = waiting();
+    let id = asks(&mut fixture, 1, "b", restart("b"));
+    let why = "b is unreachable".to_owned();
+    ends(&mut fixture, id, RequestOutcome::Failed { why });
+    let Command::End { outcome, .. } = carries_out(&mut fixture) else {
+        panic!("expected the request to end")
     };
-    let why = "restart failed: b is not heard".to_owned();
+    let why = "restart failed: b is unreachable".to_owned();
     assert_eq!(outcome, RequestOutcome::Failed { why });
 
-    let mut look = waiting();
-    let id = asks(&mut look, 1, "b", restart("b"));
-    ends(&mut look, id, well("restart of b done"));
-    let Command::End { outcome, .. } = carries_out(&mut look) else {
-        panic!("it ends")
+    let mut fixture = waiting();
+    let id = asks(&mut fixture, 1, "b", restart("b"));
+    ends(&mut fixture, id, well("restart of b completed"));
+    let Command::End { outcome, .. } = carries_out(&mut fixture) else {
+        panic!("expected the request to end")
     };
     let RequestOutcome::Failed { why } = outcome else {
         panic!("{outcome:?}")
     };
     assert!(
-        why.contains("still waits for a restart: shared_buffers 128MB -> 1GB"),
+        why.contains("still has a pending restart after being restarted: shared_buffers 128MB -> 1GB"),
         "{why}"
     );
 }
 
 #[test]
 fn two_rolls_at_once_are_refused() {
-    let mut look = waiting();
+    let mut fixture = waiting();
     let again = Command::Ask {
         id: RequestId("s".to_owned()),
         kind: RequestKind::RestartPending,
         by: String::new(),
     };
-    assert!(commit(&mut look.state, again).is_err());
+    assert!(commit(&mut fixture.state, again).is_err());
 }
 
 #[test]
 fn what_a_member_could_not_start_with_is_taken_back_and_nothing_else() {
-    let mut look = Look::new();
+    let mut fixture = Look::new();
     let mut change = SettingsChange::default();
     for (parameter, value) in [("shared_buffers", "1PB"), ("work_mem", "8MB")] {
         let value = Some(value.to_owned());
         change.parameters.insert(parameter.to_owned(), value);
     }
     done(
-        &mut look.state,
+        &mut fixture.state,
         Command::ChangeSettings {
             change: Box::new(change),
             expected: None,
             by: "root@db1".to_owned(),
         },
     );
-    assert!(look.passes());
-    look.report("b").health.refusal = Some(Refusal {
+    assert!(fixture.passes());
+    fixture.report("b").health.refusal = Some(Refusal {
         parameters: vec![RefusedParameter {
             name: "shared_buffers".to_owned(),
             wanted: Some("1PB".to_owned()),
@@ -230,29 +230,29 @@ fn what_a_member_could_not_start_with_is_taken_back_and_nothing_else() {
         }],
         why: "could not map memory".to_owned(),
     });
-    let command = carries_out(&mut look);
+    let command = carries_out(&mut fixture);
     assert!(
         matches!(&command, Command::ChangeSettings { by, expected: Some(_), .. }
-        if by == "clusterd: b could not start with them: could not map memory")
+        if by == "clusterd: b could not start with the new parameters: could not map memory")
     );
-    let left: Vec<&String> = look.state.settings.parameters.keys().collect();
+    let left: Vec<&String> = fixture.state.settings.parameters.keys().collect();
     assert_eq!(left, ["work_mem"]);
-    assert!(look.passes(), "once is enough");
+    assert!(fixture.passes(), "reverted only once");
 }
 
-/// Waits for a lower value, which a start alone does not bring while it is held.
-fn lowers(look: &mut Look, member: &str, is_held: bool) {
-    waits(look, member, &["max_connections"]);
-    let pending = &mut look.report(member).health.pending_restart;
-    let what = pending.as_mut().expect("it waits");
-    (what.what[0].from, what.what[0].to) = ("100".to_owned(), "50".to_owned());
-    what.what[0].is_held = is_held;
+/// Gives the member a pending lower value. While `is_held`, a restart alone does not apply it.
+fn lowers(fixture: &mut Look, member: &str, is_held: bool) {
+    waits(fixture, member, &["max_connections"]);
+    let pending = &mut fixture.report(member).health.pending_restart;
+    let changes = pending.as_mut().expect("pending restart");
+    (changes.what[0].from, changes.what[0].to) = ("100".to_owned(), "50".to_owned());
+    changes.what[0].is_held = is_held;
 }
 
-/// The primary has recorded the lower value.
-fn recorded(look: &mut Look) {
-    waits(look, "a", &[]);
-    let pending = &mut look.report("a").health.pending_restart;
+/// Marks the lower value as recorded by the primary.
+fn recorded(fixture: &mut Look) {
+    waits(fixture, "a", &[]);
+    let pending = &mut fixture.report("a").health.pending_restart;
     let has = ("max_connections".to_owned(), 50);
     pending
         .as_mut()
@@ -261,12 +261,12 @@ fn recorded(look: &mut Look) {
         .insert(has.0, has.1);
 }
 
-/// The primary's turn, in place; the history says what for.
-fn asks_to_lower(look: &mut Look, number: u32) -> RequestId {
+/// Expects a restart of the primary, with the lowered parameter named for the history.
+fn asks_to_lower(fixture: &mut Look, number: u32) -> RequestId {
     let member = name("a");
     let step = Step::Rolling { member, number };
-    assert_eq!(carries_out(look), Command::Step { id: roll(), step });
-    match carries_out(look) {
+    assert_eq!(carries_out(fixture), Command::Step { id: roll(), step });
+    match carries_out(fixture) {
         Command::Ask { id, kind, by } => {
             assert_eq!(kind, restart("a"));
             assert_eq!(
@@ -281,65 +281,65 @@ fn asks_to_lower(look: &mut Look, number: u32) -> RequestId {
 
 #[test]
 fn what_is_lowered_the_primary_records_in_place_before_the_standbys() {
-    let mut look = waiting();
+    let mut fixture = waiting();
     for member in ["a", "b", "c"] {
-        lowers(&mut look, member, true);
+        lowers(&mut fixture, member, true);
     }
-    let id = asks_to_lower(&mut look, 1);
-    ends(&mut look, id, well("restarted a"));
-    recorded(&mut look);
-    assert!(look.passes(), "the standbys have not replayed it yet");
+    let id = asks_to_lower(&mut fixture, 1);
+    ends(&mut fixture, id, well("restarted a"));
+    recorded(&mut fixture);
+    assert!(fixture.passes(), "the standbys have not replayed the new value yet");
     for (number, member) in [(2, "b"), (3, "c")] {
-        lowers(&mut look, member, false);
-        let id = asks(&mut look, number, member, restart(member));
-        ends(&mut look, id, well(&format!("restart of {member} done")));
-        waits(&mut look, member, &[]);
+        lowers(&mut fixture, member, false);
+        let id = asks(&mut fixture, number, member, restart(member));
+        ends(&mut fixture, id, well(&format!("restart of {member} completed")));
+        waits(&mut fixture, member, &[]);
     }
-    let outcome = well("restarted a; restart of b done; restart of c done");
+    let outcome = well("restarted a; restart of b completed; restart of c completed");
     let end = Command::End {
         id: roll(),
         outcome,
     };
-    assert_eq!(carries_out(&mut look), end, "no switchover");
+    assert_eq!(carries_out(&mut fixture), end, "no switchover");
 }
 
 #[test]
 fn what_is_raised_with_it_reaches_the_standbys_before() {
-    let mut look = waiting();
-    waits(&mut look, "c", &[]);
+    let mut fixture = waiting();
+    waits(&mut fixture, "c", &[]);
     for member in ["a", "b"] {
-        lowers(&mut look, member, true);
-        let pending = &mut look.report(member).health.pending_restart;
+        lowers(&mut fixture, member, true);
+        let pending = &mut fixture.report(member).health.pending_restart;
         let raised = PendingRestart {
             name: "max_worker_processes".to_owned(),
             from: "8".to_owned(),
             to: "16".to_owned(),
             is_held: false,
         };
-        pending.as_mut().expect("it waits").what.push(raised);
+        pending.as_mut().expect("pending restart").what.push(raised);
     }
-    let id = asks(&mut look, 1, "b", restart("b"));
-    ends(&mut look, id, well("restart of b done"));
-    lowers(&mut look, "b", true);
-    let id = asks_to_lower(&mut look, 2);
-    ends(&mut look, id, well("restarted a"));
-    recorded(&mut look);
-    lowers(&mut look, "b", false);
-    asks(&mut look, 3, "b", restart("b"));
+    let id = asks(&mut fixture, 1, "b", restart("b"));
+    ends(&mut fixture, id, well("restart of b completed"));
+    lowers(&mut fixture, "b", true);
+    let id = asks_to_lower(&mut fixture, 2);
+    ends(&mut fixture, id, well("restarted a"));
+    recorded(&mut fixture);
+    lowers(&mut fixture, "b", false);
+    asks(&mut fixture, 3, "b", restart("b"));
 }
 
 #[test]
 fn a_standby_that_is_to_have_less_than_its_primary_keeps_nobody_waiting() {
-    let mut look = waiting();
-    recorded(&mut look);
-    waits(&mut look, "c", &[]);
-    lowers(&mut look, "b", true);
-    let pending = &mut look.report("b").health.pending_restart;
-    pending.as_mut().expect("it waits").what[0].to = "40".to_owned();
-    let outcome = well("nothing waits for a restart");
+    let mut fixture = waiting();
+    recorded(&mut fixture);
+    waits(&mut fixture, "c", &[]);
+    lowers(&mut fixture, "b", true);
+    let pending = &mut fixture.report("b").health.pending_restart;
+    pending.as_mut().expect("pending restart").what[0].to = "40".to_owned();
+    let outcome = well("no member has a pending restart");
     let end = Command::End {
         id: roll(),
         outcome,
     };
-    assert_eq!(carries_out(&mut look), end);
+    assert_eq!(carries_out(&mut fixture), end);
 }

@@ -1,5 +1,6 @@
-//! A clone that does not fit beside the old copy: it waits and says so, and the old copy is removed first
-//! only where that was allowed and enough good copies are seen elsewhere.
+//! Cloning: choice of source, cancellation and disk space. A clone that does not fit next to the
+//! old copy waits. The old copy is removed first only if that is allowed and enough good copies
+//! exist elsewhere.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +26,7 @@ const ROOM: NoRoom = NoRoom {
     even_in_place: false,
 };
 
-/// Only c confirms: nobody needs what member b has.
+/// Returns a cluster in which only c is synchronous, so b's data is not needed.
 pub fn without_b() -> ClusterState {
     let mut state = serving();
     assert!(propose(&mut state, rule(2, 1, 1, &["c"])).is_ok());
@@ -33,7 +34,7 @@ pub fn without_b() -> ClusterState {
     state
 }
 
-/// a serves, c streams from it or does not.
+/// Returns reports in which a is the primary and c may be streaming from it.
 fn reports(c_streams: bool) -> BTreeMap<MemberName, Seen> {
     let mut all = Look::new().reports;
     let mut postgres = standby(200);
@@ -49,10 +50,10 @@ fn reports(c_streams: bool) -> BTreeMap<MemberName, Seen> {
     all
 }
 
-/// What member b does, whose data can only be cured by a clone.
+/// Returns the verdict of member b, whose data only a clone can fix.
 fn asked(
     state: &ClusterState,
-    room: Option<&NoRoom>,
+    space: Option<&NoRoom>,
     in_place: bool,
     c_streams: bool,
 ) -> MemberVerdict {
@@ -60,25 +61,25 @@ fn asked(
         why: "its control file cannot be read".to_owned(),
         clone_would_cure: true,
     };
-    member_b(state, &postgres, room, in_place, &reports(c_streams))
+    member_b(state, &postgres, space, in_place, &reports(c_streams))
 }
 
-/// What member b does, which has not sealed and holds no lease.
+/// Returns the verdict of member b, which has not sealed and holds no lease.
 pub fn member_b(
     state: &ClusterState,
     postgres: &PostgresStatus,
-    room: Option<&NoRoom>,
+    space: Option<&NoRoom>,
     in_place: bool,
     reports: &BTreeMap<MemberName, Seen>,
 ) -> MemberVerdict {
-    healthy_b(state, postgres, room, in_place, reports, &Health::default())
+    healthy_b(state, postgres, space, in_place, reports, &Health::default())
 }
 
-/// The same with what its chores have found.
+/// Like [`member_b`], with a given health report.
 pub fn healthy_b(
     state: &ClusterState,
     postgres: &PostgresStatus,
-    room: Option<&NoRoom>,
+    space: Option<&NoRoom>,
     in_place: bool,
     reports: &BTreeMap<MemberName, Seen>,
     health: &Health,
@@ -86,7 +87,7 @@ pub fn healthy_b(
     with_view(
         state,
         postgres,
-        room,
+        space,
         in_place,
         reports,
         health,
@@ -98,7 +99,7 @@ pub fn healthy_b(
 pub fn with_view<T>(
     state: &ClusterState,
     postgres: &PostgresStatus,
-    room: Option<&NoRoom>,
+    space: Option<&NoRoom>,
     in_place: bool,
     reports: &BTreeMap<MemberName, Seen>,
     health: &Health,
@@ -141,7 +142,7 @@ pub fn with_view<T>(
         gave_up: None,
         lowering: None,
         releasing: None,
-        no_room: room,
+        no_room: space,
         spent_donor: None,
         spent_source: None,
         clones_in_place: in_place,
@@ -156,14 +157,14 @@ fn in_place(verdict: &MemberVerdict) -> Option<u64> {
     }
 }
 
-fn waits(verdict: &MemberVerdict, because: &str) {
+fn waits(verdict: &MemberVerdict, expected: &str) {
     assert_eq!(
         (&verdict.action, verdict.reason.code()),
         (&Action::Idle, "no-room")
     );
     let text = verdict.reason.to_string();
-    assert!(text.contains("needs 2000 bytes, has 1000"), "{text}");
-    assert!(text.contains(because), "{text}");
+    assert!(text.contains("2000 bytes needed, 1000 available"), "{text}");
+    assert!(text.contains(expected), "{text}");
 }
 
 #[test]
@@ -190,20 +191,21 @@ fn where_it_is_allowed_and_others_have_good_copies_the_old_one_goes_first() {
 #[test]
 fn the_last_good_copies_are_never_removed_first() {
     let state = without_b();
-    waits(&asked(&state, Some(&ROOM), true, false), "one good copy");
-    // Rule 1 names b and c: b may be the one that confirmed.
+    waits(&asked(&state, Some(&ROOM), true, false), "only one copy would remain");
+    // Sync quorum 1 includes b, which may be the only standby that acknowledged a commit.
     waits(
         &asked(&serving(), Some(&ROOM), true, true),
-        "counts on this copy",
+        "this copy may still be needed",
     );
     let hopeless = NoRoom {
         even_in_place: true,
         ..ROOM
     };
-    waits(&asked(&state, Some(&hopeless), true, true), "not even");
+    waits(&asked(&state, Some(&hopeless), true, true), "would not fit even without");
 }
 
-/// c has the tag, streams, and the primary has made a checkpoint of this epoch.
+/// Returns reports in which c streams, with its `clonefrom` tag and the epoch of the primary's last
+/// checkpoint as given.
 fn with_donor(clonefrom: bool, checkpointed: Epoch) -> BTreeMap<MemberName, Seen> {
     let mut all = reports(true);
     if let Some(seen) = all.get_mut(&name("c")) {
@@ -228,16 +230,16 @@ fn a_standby_with_the_tag_spares_the_primary_the_work() {
         why: "its control file cannot be read".to_owned(),
         clone_would_cure: true,
     };
-    let ask = |state: &ClusterState, room, reports: &BTreeMap<MemberName, Seen>| {
-        member_b(state, &broken, room, true, reports)
+    let ask = |state: &ClusterState, space, reports: &BTreeMap<MemberName, Seen>| {
+        member_b(state, &broken, space, true, reports)
     };
     let state = without_b();
     let good = with_donor(true, Epoch(1));
     assert_eq!(cloned_from(&ask(&state, None, &good)), "c");
-    // In place it relies on nobody but the holder.
+    // An in-place clone copies only from the primary.
     assert_eq!(cloned_from(&ask(&state, Some(&ROOM), &good)), "a");
-    let mut silent = with_donor(true, Epoch(1));
-    if let Some(seen) = silent.get_mut(&name("c")) {
+    let mut unreachable_donor = with_donor(true, Epoch(1));
+    if let Some(seen) = unreachable_donor.get_mut(&name("c")) {
         seen.age = Duration::from_secs(5);
     }
     let mut elsewhere = reports(false);
@@ -248,24 +250,24 @@ fn a_standby_with_the_tag_spares_the_primary_the_work() {
     for (reports, why) in [
         (with_donor(false, Epoch(1)), "no tag"),
         (with_donor(true, Epoch::NONE), "no checkpoint of this epoch"),
-        (silent, "not heard"),
+        (unreachable_donor, "unreachable"),
         (elsewhere, "does not stream"),
     ] {
         assert_eq!(cloned_from(&ask(&state, None, &reports)), "a", "{why}");
     }
     let mut maintained = without_b();
-    let wish = MaintenanceWish {
+    let spec = MaintenanceWish {
         member: name("c"),
         until_unix_ms: 1,
         until: String::new(),
         force: true,
         by: "root@db1".to_owned(),
     };
-    done(&mut maintained, Command::BeginMaintenance(Box::new(wish)));
+    done(&mut maintained, Command::BeginMaintenance(Box::new(spec)));
     assert_eq!(cloned_from(&ask(&maintained, None, &good)), "a");
 }
 
-/// A request for a new copy of b.
+/// Requests a reinit of b.
 fn asks_for_copy(state: &mut ClusterState, id: &str, from_primary: bool, force: bool) {
     let kind = RequestKind::Reinit {
         member: name("b"),
@@ -306,28 +308,28 @@ fn a_copy_under_way_is_given_up_when_it_is_taken_back_or_another_one_is_insisted
     let open: Vec<RequestId> = state
         .open_requests()
         .iter()
-        .map(|it| it.id.clone())
+        .map(|request| request.id.clone())
         .collect();
     assert_eq!(
         open,
         [RequestId("second".to_owned())],
-        "only the new one is left"
+        "only the new request is open"
     );
     let second = copy_of_b(&state);
     assert_eq!(given_up(&state, &me, &second), None);
-    // One that nobody asked for gives way as well, but for one in the place of the old data.
-    let by_itself = |in_place| Action::Clone {
+    // An automatic clone is cancelled too, unless it is in place.
+    let automatic = |in_place| Action::Clone {
         from: name("a"),
         epoch: Epoch(1),
         request: None,
         in_place,
     };
-    let why = given_up(&state, &me, &by_itself(None)).expect("given up");
-    assert_eq!(why, "root@db1 insists on another one");
-    assert_eq!(given_up(&state, &me, &by_itself(Some(1))), None);
-    let (id, why) = (RequestId("second".to_owned()), "taken back".to_owned());
+    let why = given_up(&state, &me, &automatic(None)).expect("the clone is cancelled");
+    assert_eq!(why, "superseded by a forced reinit from root@db1");
+    assert_eq!(given_up(&state, &me, &automatic(Some(1))), None);
+    let (id, why) = (RequestId("second".to_owned()), "cancelled by operator".to_owned());
     let outcome = RequestOutcome::Failed { why };
     done(&mut state, Command::End { id, outcome });
-    assert_eq!(given_up(&state, &me, &by_itself(None)), None);
+    assert_eq!(given_up(&state, &me, &automatic(None)), None);
     assert!(given_up(&state, &me, &second).is_some());
 }

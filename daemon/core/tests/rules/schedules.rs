@@ -1,4 +1,4 @@
-//! What is scheduled: recorded once, begun when due, and otherwise dropped with a reason.
+//! Scheduled actions are recorded once, started when due, and otherwise dropped with a reason.
 
 use std::time::Duration;
 
@@ -56,9 +56,9 @@ fn restart(member: &str, conditions: Conditions) -> Work {
     }
 }
 
-/// The rule's word so long after the time that was wanted; negative: before it.
-fn after(look: &Look, ms: i64) -> Verdict {
-    look.asked(&[NodeId(1)], |view| {
+/// Returns the rule's verdict `ms` after the due time, or before it if negative.
+fn after(fixture: &Look, ms: i64) -> Verdict {
+    fixture.asked(&[NodeId(1)], |view| {
         due(&ClusterView {
             wall_unix_ms: Some(DUE.saturating_add_signed(ms)),
             ..view.clone()
@@ -66,23 +66,23 @@ fn after(look: &Look, ms: i64) -> Verdict {
     })
 }
 
-/// What is proposed then is applied.
-fn carried_out(look: &mut Look, ms: i64) -> Command {
-    let Verdict::Propose(command, _) = after(look, ms) else {
-        panic!("nothing is proposed: {:?}", after(look, ms));
+/// Commits the proposal made `ms` after the due time.
+fn carried_out(fixture: &mut Look, ms: i64) -> Command {
+    let Verdict::Propose(command, _) = after(fixture, ms) else {
+        panic!("expected a proposal: {:?}", after(fixture, ms));
     };
-    done(&mut look.state, (*command).clone());
+    done(&mut fixture.state, (*command).clone());
     *command
 }
 
-fn dropped(look: &mut Look, ms: i64) -> String {
-    match carried_out(look, ms) {
+fn dropped(fixture: &mut Look, ms: i64) -> String {
+    match carried_out(fixture, ms) {
         Command::DropScheduled { why, .. } => {
-            let last = look.state.history.last().expect("it is told");
+            let last = fixture.state.history.last().expect("history entry");
             assert_eq!(last.what, "schedule-dropped");
             assert!(last.reason.ends_with(&why), "{}", last.reason);
-            assert!(look.state.schedules.is_empty());
-            assert!(look.state.requests.is_empty(), "and nothing is done");
+            assert!(fixture.state.schedules.is_empty());
+            assert!(fixture.state.requests.is_empty(), "no request is created");
             why
         }
         other => panic!("{other:?}"),
@@ -90,23 +90,23 @@ fn dropped(look: &mut Look, ms: i64) -> String {
 }
 
 fn look(work: Work) -> Look {
-    let mut look = Look::new();
-    done(&mut look.state, schedule("s", work));
-    look
+    let mut fixture = Look::new();
+    done(&mut fixture.state, schedule("s", work));
+    fixture
 }
 
 fn told(state: &ClusterState) -> (&str, &str) {
-    let last = state.history.last().expect("something happened");
+    let last = state.history.last().expect("history entry");
     (&last.what, &last.reason)
 }
 
 #[test]
 fn nothing_before_its_time_and_then_a_request_like_any_other() {
-    let mut look = look(to("b"));
-    assert_eq!(after(&look, -1), Verdict::Pass);
-    carried_out(&mut look, 0);
-    assert!(look.state.schedules.is_empty());
-    let request = &look.state.requests[&RequestId("s".to_owned())];
+    let mut fixture = look(to("b"));
+    assert_eq!(after(&fixture, -1), Verdict::Pass);
+    carried_out(&mut fixture, 0);
+    assert!(fixture.state.schedules.is_empty());
+    let request = &fixture.state.requests[&RequestId("s".to_owned())];
     let kind = RequestKind::Switchover {
         to: Some(name("b")),
     };
@@ -116,7 +116,7 @@ fn nothing_before_its_time_and_then_a_request_like_any_other() {
         "root@db1 (scheduled for 2001-09-09T03:46:40+02:00)"
     );
     assert!(request.is_open());
-    assert_eq!(after(&look, 0), Verdict::Pass, "once");
+    assert_eq!(after(&fixture, 0), Verdict::Pass, "once");
 }
 
 #[test]
@@ -129,24 +129,24 @@ fn it_is_begun_a_little_late_and_dropped_when_it_is_too_late() {
     ));
     let mut second = look(to("b"));
     let why = dropped(&mut second, latest + 5000);
-    assert_eq!(why, "too late by 35 s (30 s are allowed)");
+    assert_eq!(why, "overdue by 35 s (the limit is 30 s)");
 }
 
 #[test]
 fn a_pause_holds_it_up_until_it_is_too_late() {
-    let mut look = look(to("b"));
-    done(&mut look.state, Command::Pause { by: "x".to_owned() });
-    assert_eq!(after(&look, 0), Verdict::Pass);
+    let mut fixture = look(to("b"));
+    done(&mut fixture.state, Command::Pause { by: "x".to_owned() });
+    assert_eq!(after(&fixture, 0), Verdict::Pass);
     assert_eq!(
-        dropped(&mut look, 31_000),
-        "too late by 31 s (30 s are allowed); the cluster is paused"
+        dropped(&mut fixture, 31_000),
+        "overdue by 31 s (the limit is 30 s); the cluster is paused"
     );
 }
 
 #[test]
 fn a_lost_primary_comes_first() {
-    let look = look(to("b"));
-    let verdict = look.asked(&[NodeId(1)], |view| {
+    let fixture = look(to("b"));
+    let verdict = fixture.asked(&[NodeId(1)], |view| {
         decide_cluster(&ClusterView {
             wall_unix_ms: Some(DUE),
             base_age: Duration::from_secs(60),
@@ -160,7 +160,7 @@ fn a_lost_primary_comes_first() {
 #[test]
 fn what_refuses_a_request_by_hand_drops_it_with_the_same_words() {
     let cases = [
-        (to("a"), "a is the primary already"),
+        (to("a"), "a is already the primary"),
         (
             Work::Switchover {
                 from: Some(name("b")),
@@ -170,23 +170,23 @@ fn what_refuses_a_request_by_hand_drops_it_with_the_same_words() {
         ),
     ];
     for (work, why) in cases {
-        let mut look = look(work);
-        carried_out(&mut look, 0);
-        assert!(look.state.requests.is_empty() && look.state.schedules.is_empty());
-        let (what, reason) = told(&look.state);
-        assert_eq!(what, "schedule-dropped");
+        let mut fixture = look(work);
+        carried_out(&mut fixture, 0);
+        assert!(fixture.state.requests.is_empty() && fixture.state.schedules.is_empty());
+        let (event, reason) = told(&fixture.state);
+        assert_eq!(event, "schedule-dropped");
         assert!(reason.ends_with(why), "{reason}");
     }
-    // Another switchover is under way.
-    let mut look = look(from_a());
+    // Another switchover is in progress.
+    let mut fixture = look(from_a());
     let kind = RequestKind::Switchover { to: None };
     let by = String::new();
     let id = RequestId("by-hand".to_owned());
-    done(&mut look.state, Command::Ask { id, kind, by });
-    carried_out(&mut look, 0);
-    let (what, reason) = told(&look.state);
-    assert_eq!(what, "schedule-dropped");
-    assert!(reason.contains("a switchover is under way"), "{reason}");
+    done(&mut fixture.state, Command::Ask { id, kind, by });
+    carried_out(&mut fixture, 0);
+    let (event, reason) = told(&fixture.state);
+    assert_eq!(event, "schedule-dropped");
+    assert!(reason.contains("a switchover is in progress"), "{reason}");
 }
 
 #[test]
@@ -224,8 +224,8 @@ fn a_restart_is_bound_to_its_conditions() {
     bad.report("b").server_version = Some(150_022);
     assert_eq!(
         dropped(&mut bad, 0),
-        "b was started anew since this was scheduled, and is replica, not primary, and runs 15.22, \
-         which is not below 15.22, and waits for no restart"
+        "b has been restarted since this was scheduled, and is replica, not primary, and runs \
+         version 15.22, which is not older than 15.22, and has no pending restart"
     );
     let mut stopped = look(restart(
         "b",
@@ -240,7 +240,7 @@ fn a_restart_is_bound_to_its_conditions() {
     stopped.report("b").server_version = None;
     assert_eq!(
         dropped(&mut stopped, 0),
-        "b is stopping, and is stopping, not replica, and does not tell its version"
+        "b is stopping, and is stopping, not replica, and has not reported its version"
     );
 }
 
@@ -252,7 +252,7 @@ fn a_restart_bound_to_a_version_goes_by_the_server_that_runs() {
     };
     let mut upgraded = look(restart("a", older));
     let report = upgraded.report("a");
-    // The packages are newer already, and the daemon was restarted with them.
+    // The packages are already upgraded, and the daemon was restarted with them.
     report.server_version = Some(150_022);
     report.health.pending_restart = Some(Pending {
         of_unix_ms: STARTED,
@@ -269,12 +269,12 @@ fn a_restart_bound_to_a_version_goes_by_the_server_that_runs() {
 
 #[test]
 fn a_member_that_is_not_heard_is_waited_for() {
-    let mut look = look(restart("b", Conditions::default()));
-    look.silent("b");
-    assert_eq!(after(&look, 10_000), Verdict::Pass);
+    let mut fixture = look(restart("b", Conditions::default()));
+    fixture.silent("b");
+    assert_eq!(after(&fixture, 10_000), Verdict::Pass);
     assert_eq!(
-        dropped(&mut look, 31_000),
-        "too late by 31 s (30 s are allowed); b is not heard"
+        dropped(&mut fixture, 31_000),
+        "overdue by 31 s (the limit is 30 s); b is unreachable"
     );
 }
 
@@ -285,24 +285,24 @@ fn a_restart_that_takes_too_long_has_failed() {
         ..Conditions::default()
     };
     for member in ["a", "b"] {
-        let mut look = look(restart(member, conditions.clone()));
-        carried_out(&mut look, 0);
+        let mut fixture = look(restart(member, conditions.clone()));
+        carried_out(&mut fixture, 0);
         if member == "a" {
-            let (verdict, code) = look.verdict();
+            let (verdict, code) = fixture.verdict();
             assert_eq!(code, "restart-requested");
             let Verdict::Propose(command, _) = verdict else {
                 panic!("{verdict:?}");
             };
-            done(&mut look.state, *command);
+            done(&mut fixture.state, *command);
         } else {
-            // It has left the rule, as it is asked to first.
-            look.state.live_rules[0].set.remove(&name(member));
+            // The standby has left the sync quorum, which comes first.
+            fixture.state.live_rules[0].set.remove(&name(member));
         }
         let id = RequestId("s".to_owned());
-        look.ages.insert(id.clone(), Duration::from_secs(61));
-        let why = "not done within 60 s".to_owned();
+        fixture.ages.insert(id.clone(), Duration::from_secs(61));
+        let why = "timed out after 60 s".to_owned();
         let outcome = RequestOutcome::Failed { why };
-        match look.verdict() {
+        match fixture.verdict() {
             (Verdict::Propose(command, _), "request-failed") => {
                 assert_eq!(*command, Command::End { id, outcome });
             }
@@ -326,16 +326,16 @@ fn there_is_one_of_each_and_the_same_question_is_answered_once() {
     assert_eq!(
         commit(&mut state, schedule("1", to("b"))),
         Ok(Applied::Unchanged),
-        "asked again"
+        "repeated request"
     );
     assert!(matches!(
         commit(&mut state, schedule("1", to("c"))),
         Err(Rejected::Refused(_))
     ));
     for (id, work) in [("4", to("c")), ("5", restart("b", Conditions::default()))] {
-        let refused = commit(&mut state, schedule(id, work));
-        let Err(why @ Rejected::Scheduled { .. }) = refused else {
-            panic!("{refused:?}");
+        let rejected = commit(&mut state, schedule(id, work));
+        let Err(why @ Rejected::Scheduled { .. }) = rejected else {
+            panic!("{rejected:?}");
         };
         let text = why.to_string();
         assert!(text.contains("2001-09-09T03:46:40+02:00"), "{text}");
@@ -346,13 +346,13 @@ fn there_is_one_of_each_and_the_same_question_is_answered_once() {
     };
     done(&mut state, Command::Schedule(Box::new(instead)));
     assert_eq!(state.schedules.len(), 3);
-    let (what, reason) = told(&state);
-    assert_eq!(what, "scheduled");
+    let (event, reason) = told(&state);
+    assert_eq!(event, "scheduled");
     assert!(reason.contains("instead of switchover to b"), "{reason}");
     assert_eq!(
         state
             .scheduled(&Slot::Switchover)
-            .map(|it| it.id.0.as_str()),
+            .map(|schedule_entry| schedule_entry.id.0.as_str()),
         Some("6")
     );
 }
@@ -371,7 +371,7 @@ fn what_cannot_be_scheduled_is_refused_at_once() {
     let paused = commit(&mut state, schedule("1", to("b")));
     assert!(
         paused.is_err_and(|why| why.to_string().contains("paused")),
-        "not while paused"
+        "must be rejected while paused"
     );
 }
 
@@ -383,16 +383,16 @@ fn what_is_taken_back_is_told_and_only_that_is() {
         &mut state,
         schedule("2", restart("b", Conditions::default())),
     );
-    let take_back = |slot| Command::Unschedule {
+    let unschedule = |slot| Command::Unschedule {
         slot,
         by: "root@db2".to_owned(),
     };
-    let none = commit(&mut state, take_back(Slot::Restart(name("c"))));
+    let none = commit(&mut state, unschedule(Slot::Restart(name("c"))));
     let none = none.map_err(|why| why.to_string());
     assert_eq!(none, Err("no restart of c is scheduled".to_owned()));
-    done(&mut state, take_back(Slot::Switchover));
+    done(&mut state, unschedule(Slot::Switchover));
     assert_eq!(told(&state).0, "unscheduled");
     assert_eq!(state.schedules.len(), 1);
-    let none = commit(&mut state, take_back(Slot::Switchover));
+    let none = commit(&mut state, unschedule(Slot::Switchover));
     assert!(matches!(none, Err(Rejected::NotScheduled(_))));
 }

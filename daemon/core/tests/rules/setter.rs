@@ -1,4 +1,4 @@
-//! The primary's steps of a rule change, one look at a time.
+//! The primary's steps in a sync quorum change.
 
 use cluster_core::decide::rule_setter::{SetterStep, SetterView, rule_step};
 use cluster_core::model::confirmation::{FENCE, names_text};
@@ -18,7 +18,7 @@ struct Server {
 }
 
 impl Server {
-    /// Rule 1 in force, b and c stream.
+    /// Sync quorum 1 is in effect, and b and c stream.
     fn new() -> Server {
         let state = serving();
         let mut primary = primary(vec![sender("b", 1, 200), sender("c", 1, 200)]);
@@ -50,7 +50,7 @@ impl Server {
         })
     }
 
-    /// Does what a step says.
+    /// Executes the next step, which must be `Set`.
     fn set(&mut self) {
         match self.step() {
             SetterStep::Set { rule, text } => {
@@ -123,12 +123,12 @@ fn an_older_rule_an_unconfirmed_one_and_one_of_a_reign_that_ended_are_not_set() 
     let mut server = Server::new();
     server.propose(2, 1, &["b"]);
     server.confirmed = Some(1);
-    assert!(rests(&server.step()), "the renewal answered before");
+    assert!(rests(&server.step()), "the last renewal predates the proposal");
     server.confirmed = None;
     assert!(rests(&server.step()));
     server.confirmed = Some(2);
     server.given = 3;
-    assert!(rests(&server.step()), "it was given a newer one");
+    assert!(rests(&server.step()), "a newer sync quorum was already set");
     server.given = 1;
     assert!(matches!(server.step(), SetterStep::Set { .. }));
     revoke(&mut server.state);
@@ -142,7 +142,7 @@ fn a_value_that_somebody_set_over_the_rule_is_taken_away() {
     assert_eq!(server.step(), SetterStep::Overridden);
     server.primary.sync_names = "*".to_owned();
     assert_eq!(server.step(), SetterStep::Overridden);
-    // The fence lets nobody pass: it is ours, on the way to the next rule.
+    // The value that blocks all commits is set by the daemon itself, between two sync quorums.
     server.primary.sync_names = FENCE.to_owned();
     assert!(rests(&server.step()));
 }
@@ -179,7 +179,7 @@ fn a_members_name_without_its_slot_is_a_strangers() {
     let mut rogue = sender("b", 1, 200);
     rogue.slot = Some(String::new());
     rogue.pid = 66;
-    // Whether the member is connected beside it or not.
+    // The impostor is detected whether or not the real member is also connected.
     server.primary.senders.push(rogue.clone());
     let found = SetterStep::Foreign {
         names: vec![rogue.application_name.clone()],
@@ -189,6 +189,6 @@ fn a_members_name_without_its_slot_is_a_strangers() {
     server
         .primary
         .senders
-        .retain(|it| it.pid == 66 || it.application_name != rogue.application_name);
+        .retain(|connection| connection.pid == 66 || connection.application_name != rogue.application_name);
     assert_eq!(server.step(), found);
 }

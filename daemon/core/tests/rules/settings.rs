@@ -1,4 +1,4 @@
-//! Settings changed at run time: all or nothing, recorded with who and why.
+//! Settings changes at run time are atomic, and recorded with their author and reason.
 
 use std::time::Duration;
 
@@ -51,22 +51,22 @@ fn only_what_is_named_changes_and_the_history_tells_who_and_why() {
     done(&mut state, change(&[("mode", "strict", None)]));
     assert_eq!((state.settings.mode, state.settings.k), (Mode::Strict, 2));
     assert_eq!(state.settings.zones[&name("b")], "east");
-    let told: Vec<&str> = state
+    let reasons: Vec<&str> = state
         .history
         .iter()
         .filter(|line| line.what == "settings")
         .map(|line| line.reason.as_str())
         .collect();
     assert_eq!(
-        told,
+        reasons,
         [
             "k 1 -> 2, zones.b none -> east, by root@db1: less work at night",
             "mode sync -> strict, by root@db1: less work at night",
         ]
     );
     let again = commit(&mut state, change(&[("mode", "strict", None)]));
-    assert_eq!(again, Ok(Applied::Unchanged), "and nothing is noted");
-    assert_eq!(state.live_rules.len(), 1, "the rules follow by decisions");
+    assert_eq!(again, Ok(Applied::Unchanged), "a repeated change is not recorded");
+    assert_eq!(state.live_rules.len(), 1, "only the leader's decisions change the sync quorum");
 }
 
 #[test]
@@ -84,12 +84,12 @@ fn one_bad_key_keeps_all_of_them_out_and_every_one_is_told() {
     );
     for part in [
         "k: too many",
-        "k_min: there are 2",
+        "k_min: exceeds the number of standbys, so every write would block (at most 2)",
         "no member z",
         "no member y",
     ] {
         assert!(
-            problems.iter().any(|it| it.contains(part)),
+            problems.iter().any(|problem| problem.contains(part)),
             "{part}: {problems:?}"
         );
     }
@@ -122,43 +122,43 @@ fn a_changed_preset_counts_the_old_lease_until_it_is_settled() {
 
 #[test]
 fn what_is_set_for_a_member_counts_over_what_it_announces_and_can_be_taken_back() {
-    let mut look = Look::new();
+    let mut fixture = Look::new();
     let b = name("b");
-    assert_eq!(look.state.sync_priority(&b), 1);
+    assert_eq!(fixture.state.sync_priority(&b), 1);
     done(
-        &mut look.state,
+        &mut fixture.state,
         change(&[("sync_priority", "5", Some("b"))]),
     );
-    assert_eq!(look.state.sync_priority(&b), 5);
+    assert_eq!(fixture.state.sync_priority(&b), 5);
     let both = [
         ("nosync", "on", Some("b")),
         ("sync_priority", "", Some("b")),
     ];
-    done(&mut look.state, change(&both));
-    assert_eq!(look.state.sync_priority(&b), 0);
-    done(&mut look.state, change(&[("nosync", "", Some("b"))]));
-    assert_eq!(look.state.sync_priority(&b), 1, "as its file says");
+    done(&mut fixture.state, change(&both));
+    assert_eq!(fixture.state.sync_priority(&b), 0);
+    done(&mut fixture.state, change(&[("nosync", "", Some("b"))]));
+    assert_eq!(fixture.state.sync_priority(&b), 1, "falls back to the configuration file");
 }
 
 #[test]
 fn a_member_that_is_set_to_nosync_leaves_the_rule_whatever_its_file_says() {
-    let mut look = Look::new();
-    done(&mut look.state, change(&[("nosync", "true", Some("b"))]));
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    done(&mut look.state, change(&[("nosync", "", Some("b"))]));
-    assert_eq!(look.state.settings.members.len(), 0);
-    assert!(look.passes());
-    look.tag(
+    let mut fixture = Look::new();
+    done(&mut fixture.state, change(&[("nosync", "true", Some("b"))]));
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    done(&mut fixture.state, change(&[("nosync", "", Some("b"))]));
+    assert_eq!(fixture.state.settings.members.len(), 0);
+    assert!(fixture.passes());
+    fixture.tag(
         "b",
         cluster_core::model::Tags {
             nosync: true,
             ..Default::default()
         },
     );
-    look.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    done(&mut look.state, change(&[("nosync", "false", Some("b"))]));
-    assert!(look.passes());
-    let found: Confirming = look.asked(&[], confirming);
+    fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
+    done(&mut fixture.state, change(&[("nosync", "false", Some("b"))]));
+    assert!(fixture.passes());
+    let found: Confirming = fixture.asked(&[], confirming);
     assert_eq!(found.names().count(), 2);
 }
 
@@ -201,32 +201,32 @@ fn lowering_is_named_and_nothing_else_is() {
 
 #[test]
 fn a_standby_that_replays_late_on_purpose_confirms_nothing_and_is_never_promoted() {
-    let mut look = Look::new();
+    let mut fixture = Look::new();
     let b = name("b");
     let delay = |value| change(&[("apply_delay", value, Some("b"))]);
-    done(&mut look.state, delay("4h"));
-    let tags = look.state.tags_of(&b);
-    assert_eq!((tags.priority(), look.state.sync_priority(&b)), (0, 0));
+    done(&mut fixture.state, delay("4h"));
+    let tags = fixture.state.tags_of(&b);
+    assert_eq!((tags.priority(), fixture.state.sync_priority(&b)), (0, 0));
     assert_eq!(tags.custom["apply_delay"], "4h");
-    let why = look.state.never_promoted(&b).expect("it is kept from it");
-    assert!(why.contains("late on purpose"), "{why}");
-    let parameters = look.state.settings.parameters_of_member(&b);
+    let reason = fixture.state.never_promoted(&b).expect("a delayed standby is never promoted");
+    assert!(reason.contains("is a delayed standby"), "{reason}");
+    let parameters = fixture.state.settings.parameters_of_member(&b);
     assert_eq!(parameters["recovery_min_apply_delay"], "4h");
     for none in ["0", ""] {
-        done(&mut look.state, delay(none));
-        assert_eq!(look.state.tags_of(&b).priority(), 1, "{none:?}");
-        done(&mut look.state, delay("1h"));
+        done(&mut fixture.state, delay(none));
+        assert_eq!(fixture.state.tags_of(&b).priority(), 1, "{none:?}");
+        done(&mut fixture.state, delay("1h"));
     }
-    done(&mut look.state, delay(""));
-    // One that all standbys have says nothing about any of them.
-    let everybody = ("parameters.recovery_min_apply_delay", "1min", None);
-    done(&mut look.state, change(&[everybody]));
-    assert_eq!(look.state.sync_priority(&b), 1);
+    done(&mut fixture.state, delay(""));
+    // A delay that applies to all standbys excludes none of them.
+    let global_delay = ("parameters.recovery_min_apply_delay", "1min", None);
+    done(&mut fixture.state, change(&[global_delay]));
+    assert_eq!(fixture.state.sync_priority(&b), 1);
     let assignment = cluster_core::model::Assignment {
         key: "apply_delay".to_owned(),
         value: "soon".to_owned(),
         member: Some("b".to_owned()),
     };
     let (_, problems) = cluster_core::model::SettingsChange::read(&[assignment]);
-    assert!(problems[0].contains("`soon` is not a time"), "{problems:?}");
+    assert!(problems[0].contains("invalid duration `soon`"), "{problems:?}");
 }

@@ -1,5 +1,5 @@
-//! Slots: whom a server keeps one for, what becomes of permanent ones over a failover, and which goes first
-//! when the volume is nearly full.
+//! Replication slots: member slots, permanent slots across a failover, and which slot is dropped
+//! first when the volume is nearly full.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,7 @@ fn set(state: &mut ClusterState, key: &str, value: &str) {
             by: "a test".to_owned(),
         },
     };
-    // Each has a revision of its own.
+    // Each change gets its own revision.
     let index = state.settings_revision() + 1;
     assert_eq!(apply(state, index, &stamp), Ok(Applied::Changed));
 }
@@ -58,7 +58,7 @@ fn cdc(is_copy: bool) -> FoundSlot {
     }
 }
 
-/// One look, and what is known after it.
+/// Plans the slots once and updates `known`.
 fn look(
     state: &ClusterState,
     role: Role,
@@ -96,14 +96,14 @@ fn a_vanished_member_keeps_its_slot_for_the_time_that_is_set_and_while_commits_c
     let silent = BTreeMap::from([(name("b"), 40 * MINUTE)]);
     let all = |state: &ClusterState| members_with_slots(&me, state, &silent).len();
     let mut state = without_b();
-    assert_eq!(all(&state), 2, "no time is set");
+    assert_eq!(all(&state), 2, "no TTL is set");
     set(&mut state, "member_slots_ttl", "30min");
     assert_eq!(members_with_slots(&me, &state, &silent), [&name("c")]);
     set(&mut state, "member_slots_ttl", "1h");
     assert_eq!(all(&state), 2);
     let mut state = serving();
     set(&mut state, "member_slots_ttl", "30min");
-    assert_eq!(all(&state), 2, "its rule names b");
+    assert_eq!(all(&state), 2, "b is in the sync quorum");
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_physical_slot_is_on_every_member_and_moves_with_the_primarys() {
     let plan = look(&state, Role::Standby, &has, &primary, &mut known);
     assert_eq!(plan.steps, [SlotStep::Advance("receiver".into(), Lsn(30))]);
     let plan = look(&state, Role::Primary, &has, &[], &mut known);
-    assert_eq!(plan.steps, [], "there its user moves it");
+    assert_eq!(plan.steps, [], "on the primary, the consumer advances the slot");
 }
 
 #[test]
@@ -131,19 +131,20 @@ fn a_logical_slot_is_never_made_again_behind_its_consumers_back() {
     let state = with("slots.cdc", "logical app pgoutput");
     let mut known = KnownSlots::new();
     let plan = look(&state, Role::Standby, &[], &[], &mut known);
-    assert_eq!(plan.steps, [], "PostgreSQL copies it");
-    assert!(trouble(&plan).contains("not copied yet"));
-    // The primary has it, this standby has no copy, and is promoted.
-    let there = [SlotReport {
+    assert_eq!(plan.steps, [], "PostgreSQL synchronizes the slot");
+    assert!(trouble(&plan).contains("not synchronized to this standby yet"));
+    // The primary has the slot, and this standby is promoted without a copy of it.
+    let on_primary = [SlotReport {
         name: "cdc".to_owned(),
         restart: Some(Lsn(30)),
         ..SlotReport::default()
     }];
-    look(&state, Role::Standby, &[], &there, &mut known);
+    look(&state, Role::Standby, &[], &on_primary, &mut known);
     let plan = look(&state, Role::Primary, &[], &[], &mut known);
     assert_eq!(plan.steps, []);
-    assert!(trouble(&plan).contains("begin anew"), "{}", trouble(&plan));
-    // Out of the settings and in again, however quickly: whoever does that knows.
+    assert!(trouble(&plan).contains("must resynchronize"), "{}", trouble(&plan));
+    // Removing the slot from the settings and adding it again, however quickly, is consent to
+    // recreate it.
     let mut again = state.clone();
     set(&mut again, "slots.cdc", "");
     set(&mut again, "slots.cdc", "logical app pgoutput");
@@ -155,23 +156,23 @@ fn a_logical_slot_is_never_made_again_behind_its_consumers_back() {
 fn what_an_old_primary_has_left_makes_room_for_the_copy() {
     let state = with("slots.cdc", "logical app pgoutput");
     let mut known = KnownSlots::new();
-    let there = [SlotReport {
+    let on_primary = [SlotReport {
         name: "cdc".to_owned(),
         restart: Some(Lsn(30)),
         ..SlotReport::default()
     }];
     let plan = look(&state, Role::Standby, &[cdc(false)], &[], &mut known);
-    assert_eq!(plan.steps, [], "it may be the only one there is");
-    let plan = look(&state, Role::Standby, &[cdc(false)], &there, &mut known);
+    assert_eq!(plan.steps, [], "this may be the only copy of the slot");
+    let plan = look(&state, Role::Standby, &[cdc(false)], &on_primary, &mut known);
     assert_eq!(plan.steps, [SlotStep::Drop("cdc".into())]);
-    let plan = look(&state, Role::Standby, &[cdc(true)], &there, &mut known);
+    let plan = look(&state, Role::Standby, &[cdc(true)], &on_primary, &mut known);
     assert_eq!((plan.steps.len(), trouble(&plan)), (0, ""));
-    // The same of one that a subscription has made for itself.
+    // The same applies to a slot that a subscription created.
     let plan = look(
         &serving(),
         Role::Standby,
         &[cdc(false)],
-        &there,
+        &on_primary,
         &mut KnownSlots::new(),
     );
     assert_eq!(plan.steps, [SlotStep::Drop("cdc".into())]);
@@ -185,13 +186,13 @@ fn what_is_taken_out_of_the_settings_goes_when_nobody_uses_it_and_strangers_stay
     look(&state, Role::Primary, &has, &[], &mut known);
     let lagging = serving();
     let plan = look(&lagging, Role::Primary, &has, &[], &mut known.clone());
-    assert_eq!(plan.steps, [], "a state that lags proves nothing");
+    assert_eq!(plan.steps, [], "a stale cluster state must not drop slots");
     set(&mut state, "slots.receiver", "");
     let mut used = has.clone();
     used[0].is_active = true;
     let plan = look(&state, Role::Primary, &used, &[], &mut known);
     assert_eq!(plan.steps, []);
-    assert!(trouble(&plan).contains("nobody uses it"));
+    assert!(trouble(&plan).contains("dropped once it is inactive"));
     let plan = look(&state, Role::Primary, &has, &[], &mut known);
     assert_eq!(plan.steps, [SlotStep::Drop("receiver".into())]);
     look(&state, Role::Primary, &has[1..], &[], &mut known);
@@ -221,15 +222,15 @@ fn when_the_volume_is_nearly_full_the_cheapest_loss_comes_first() {
         free: 40,
         total: 1000,
     };
-    let roomy = WalRoom { free: 50, ..full };
-    assert_eq!(given_up(&state, &all, roomy), None);
+    let spacious = WalRoom { free: 50, ..full };
+    assert_eq!(given_up(&state, &all, spacious), None);
     let mut order = Vec::new();
-    while let Some(gone) = given_up(&state, &all, full) {
-        let gone = gone.name.clone();
-        all.retain(|it| it.name != gone);
-        order.push(gone);
+    while let Some(dropped) = given_up(&state, &all, full) {
+        let dropped = dropped.name.clone();
+        all.retain(|slot| slot.name != dropped);
+        order.push(dropped);
     }
-    // Commits count on c; the others are not ours to give up.
+    // c is a synchronous standby, and the other slots are logical or unmanaged.
     assert_eq!(order, ["clusterd_b", "receiver"]);
     let used = [FoundSlot {
         is_active: true,
@@ -238,7 +239,7 @@ fn when_the_volume_is_nearly_full_the_cheapest_loss_comes_first() {
     assert_eq!(given_up(&state, &used, full), None);
 }
 
-/// What a standby of PostgreSQL 15 does about the slot `cdc`, and how the primary's stands.
+/// A PostgreSQL 15 standby that copies the slot `cdc`, with the primary's slot reports.
 struct Copying {
     state: ClusterState,
     known: KnownSlots,
@@ -315,17 +316,17 @@ fn a_copy_counts_once_it_holds_what_its_consumer_would_need() {
     };
     let mut copying = Copying::new();
     assert!(!counts(&mut copying, &copy(20, 700, false)), "no snapshot");
-    assert!(!counts(&mut copying, &copy(20, 699, true)), "older rows");
+    assert!(!counts(&mut copying, &copy(20, 699, true)), "catalog_xmin is too old");
     assert!(counts(&mut copying, &copy(20, 700, true)));
-    // What the primary needs later was kept for this copy all the time.
+    // The rows that the primary's slot needs later have been retained for this copy all along.
     copying.primary[0].catalog_xmin = Some(800);
     assert!(counts(&mut copying, &copy(20, 700, true)));
     copying.primary[1].catalog_xmin = None;
     assert!(
         !counts(&mut copying, &copy(20, 700, true)),
-        "not known there"
+        "the primary's member slot has no catalog_xmin"
     );
-    // Numbers begin anew.
+    // Transaction ID wraparound.
     let mut copying = Copying::new();
     copying.primary[0].catalog_xmin = Some(u32::MAX - 5);
     assert!(counts(&mut copying, &copy(20, 3, true)));
@@ -336,7 +337,7 @@ fn a_slot_of_an_old_primary_that_is_ahead_goes_when_that_lasts() {
     let mut copying = Copying::new();
     let ahead = copy(30, 700, true);
     for _ in 0..4 {
-        assert_eq!(copying.look(&ahead).steps, [], "reports come late");
+        assert_eq!(copying.look(&ahead).steps, [], "the primary's reports may lag");
     }
     let plan = copying.look(&ahead);
     assert_eq!(plan.steps, [SlotStep::Drop("cdc".to_owned())]);

@@ -1,4 +1,5 @@
-//! Snapshots: one at a time, void with their epoch or their taker, and what comes back after a restore.
+//! Snapshots: one at a time, failed when their epoch ends or their member is lost, and the settings
+//! restored from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -72,13 +73,13 @@ fn complete(number: u128, taker: &str) -> Command {
 fn void(number: u128) -> Command {
     Command::FailSnapshot {
         id: id(number),
-        why: "no room".to_owned(),
+        why: "no disk space".to_owned(),
     }
 }
 
 fn word(state: &ClusterState, number: u128, member: &str) -> (PartStatus, Option<String>) {
-    let (status, why) = state.snapshots[&id(number)].status_of(&name(member));
-    (status, why.map(str::to_owned))
+    let (status, reason) = state.snapshots[&id(number)].status_of(&name(member));
+    (status, reason.map(str::to_owned))
 }
 
 #[test]
@@ -95,15 +96,15 @@ fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
     assert!(matches!(other, Err(Rejected::Refused(_))), "{other:?}");
     done(&mut state, complete(1, "b"));
     assert_eq!(commit(&mut state, complete(1, "b")), Ok(Applied::Unchanged));
-    for (member, status, why) in [
+    for (member, status, reason) in [
         ("a", PartStatus::Completed, None),
         ("b", PartStatus::Completed, None),
         ("c", PartStatus::Missing, Some(NOT_HEARD.to_owned())),
     ] {
-        assert_eq!(word(&state, 1, member), (status, why), "{member}");
+        assert_eq!(word(&state, 1, member), (status, reason), "{member}");
     }
     assert_eq!(word(&state, 1, "nobody").0, PartStatus::Missing);
-    // A failure that is told by somebody who is behind undoes nothing; a file that is gone is told otherwise.
+    // A failure reported by a lagging member undoes nothing. A lost file has its own command.
     let behind = commit(&mut state, void(1));
     assert!(matches!(behind, Err(Rejected::Refused(_))), "{behind:?}");
     assert_eq!(word(&state, 1, "a"), (PartStatus::Completed, None));
@@ -116,7 +117,7 @@ fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
         word(&state, 1, "a"),
         (PartStatus::Missing, Some("gone".to_owned()))
     );
-    assert!(commit(&mut state, gone).is_err(), "it has no file any more");
+    assert!(commit(&mut state, gone).is_err(), "the file is already lost");
     let late = commit(&mut state, part(1, "c"));
     assert!(matches!(late, Err(Rejected::Refused(_))), "{late:?}");
 }
@@ -125,8 +126,8 @@ fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
 fn one_at_a_time_and_only_under_a_primary() {
     let mut state = serving();
     done(&mut state, begin(1, "b"));
-    let second = commit(&mut state, begin(2, "c")).expect_err("one is open");
-    assert!(second.to_string().contains("one at a time"), "{second}");
+    let second = commit(&mut state, begin(2, "c")).expect_err("a snapshot is already open");
+    assert!(second.to_string().contains("only one can run at a time"), "{second}");
     done(&mut state, void(1));
     assert_eq!(word(&state, 1, "b").0, PartStatus::Failed);
     done(&mut state, begin(2, "c"));
@@ -136,7 +137,7 @@ fn one_at_a_time_and_only_under_a_primary() {
     assert!(without.to_string().contains("no primary"), "{without}");
 }
 
-/// A copy that was made across a failover is of two histories.
+/// A copy taken across a failover would mix two histories.
 #[test]
 fn another_epoch_voids_what_is_under_way() {
     let mut state = serving();
@@ -146,10 +147,10 @@ fn another_epoch_voids_what_is_under_way() {
     let both = vec![seal("b", 2, 200), seal("c", 2, 150)];
     let next = grant(&state, "b", rule(2, 2, 1, &["c"]), both);
     assert_eq!(put(&mut state, next), Ok(Applied::Changed));
-    let refused = commit(&mut state, complete(1, "b"));
+    let rejected = commit(&mut state, complete(1, "b"));
     assert!(
-        matches!(refused, Err(Rejected::WrongEpoch { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(Rejected::WrongEpoch { .. })),
+        "{rejected:?}"
     );
 }
 
@@ -175,7 +176,7 @@ fn only_the_newest_files_of_a_member_are_kept_and_the_catalogue_is_bounded() {
     let with_file: BTreeSet<SnapshotId> = state
         .snapshots
         .iter()
-        .filter(|(_, it)| it.file().is_some())
+        .filter(|(_, snapshot)| snapshot.file().is_some())
         .map(|(id, _)| id.clone())
         .collect();
     let newest = (last - FILES_KEPT as u128 + 1..=last).map(id).collect();
@@ -186,7 +187,7 @@ fn only_the_newest_files_of_a_member_are_kept_and_the_catalogue_is_bounded() {
 #[test]
 fn a_silent_taker_voids_its_snapshot_after_a_while_and_not_before() {
     let mut state = serving();
-    let look = |state: &ClusterState, leading_for| {
+    let decide = |state: &ClusterState, leading_for| {
         let (reports, requests) = (BTreeMap::new(), BTreeMap::new());
         let view = ClusterView::settled(NodeId(1), state, &reports, &[], &requests);
         taker_lost(&ClusterView {
@@ -195,20 +196,20 @@ fn a_silent_taker_voids_its_snapshot_after_a_while_and_not_before() {
         })
     };
     assert_eq!(
-        look(&state, SILENCE_LIMIT),
+        decide(&state, SILENCE_LIMIT),
         Verdict::Pass,
-        "nothing is open"
+        "no snapshot is open"
     );
     done(&mut state, begin(1, "b"));
-    let early = look(&state, SILENCE_LIMIT - Duration::from_millis(1));
+    let early = decide(&state, SILENCE_LIMIT - Duration::from_millis(1));
     assert_eq!(early, Verdict::Pass);
-    let Verdict::Propose(command, reason) = look(&state, SILENCE_LIMIT) else {
-        panic!("nothing is proposed");
+    let Verdict::Propose(command, reason) = decide(&state, SILENCE_LIMIT) else {
+        panic!("expected a proposal");
     };
     assert_eq!(reason, Reason::SnapshotVoid(name("b")));
     done(&mut state, *command);
     assert_eq!(word(&state, 1, "c").0, PartStatus::Failed);
-    assert_eq!(look(&state, SILENCE_LIMIT), Verdict::Pass, "it is over");
+    assert_eq!(decide(&state, SILENCE_LIMIT), Verdict::Pass, "the snapshot has ended");
 }
 
 fn restored(member: &str, settings: Settings) -> Command {
@@ -255,7 +256,7 @@ fn settings_of_a_snapshot_come_back_as_far_as_they_fit() {
         commit(&mut state, restored("a", settings)),
         Ok(Applied::Unchanged)
     );
-    assert_eq!(state.epoch(), Epoch::NONE, "no epoch is taken over");
+    assert_eq!(state.epoch(), Epoch::NONE, "the snapshot's epoch is not restored");
     let data = Command::Initialized {
         member: name("a"),
         system_identifier: 7,
@@ -267,7 +268,8 @@ fn settings_of_a_snapshot_come_back_as_far_as_they_fit() {
     assert!(matches!(late, Err(Rejected::WrongMoment(_))), "{late:?}");
 }
 
-/// More than the members there are now can do: the founding settings stay, and the data still comes back.
+/// If the settings need more members than exist, the initial settings stay and the data is still
+/// restored.
 #[test]
 fn settings_that_do_not_fit_do_not_keep_the_data_from_coming_back() {
     let mut state = formed(Mode::Async);
@@ -282,6 +284,6 @@ fn settings_that_do_not_fit_do_not_keep_the_data_from_coming_back() {
     done(&mut state, restored("a", settings));
     assert_eq!(state.settings.mode, Mode::Async);
     assert!(state.origin.is_some());
-    let told = state.history.last().expect("noted");
-    assert!(told.reason.contains("do not fit"), "{}", told.reason);
+    let entry = state.history.last().expect("noted");
+    assert!(entry.reason.contains("do not fit"), "{}", entry.reason);
 }

@@ -1,4 +1,4 @@
-//! A cluster whose data comes from another one: who streams from there, whom the others follow, and how it ends.
+//! Standby clusters: the standby leader, the members that follow it, promotion and demotion.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,10 +28,10 @@ fn follows(member: &str) -> PostgresStatus {
     own
 }
 
-/// a has the first copy and leads.
+/// Returns a standby cluster with a as its standby leader.
 fn following() -> ClusterState {
     let mut state = formed(Mode::Sync);
-    state.settings.standby_cluster = Some("db1:5432".parse().expect("a place"));
+    state.settings.standby_cluster = Some("db1:5432".parse().expect("valid address"));
     done(&mut state, leads("a"));
     state
 }
@@ -50,10 +50,10 @@ fn set(value: &str) -> Command {
         member: None,
     }]);
     assert_eq!(problems, Vec::<String>::new());
-    // As it comes back from the log.
+    // Round-trip the change, as the log does.
     let written = serde_json::to_string(&change).expect("JSON");
     Command::ChangeSettings {
-        change: serde_json::from_str(&written).expect("read back"),
+        change: serde_json::from_str(&written).expect("the change deserializes"),
         expected: None,
         by: "a test".to_owned(),
     }
@@ -62,8 +62,8 @@ fn set(value: &str) -> Command {
 fn look(state: &ClusterState) -> Look {
     let mut look = Look::at(state.clone());
     for (member, lsn) in [("a", 200), ("b", 180), ("c", 190)] {
-        if let Some(seen) = look.reports.get_mut(&name(member)) {
-            seen.report.postgres = standby(lsn);
+        if let Some(fixture) = look.reports.get_mut(&name(member)) {
+            fixture.report.postgres = standby(lsn);
         }
     }
     look
@@ -77,21 +77,21 @@ fn one_streams_from_the_other_cluster_and_the_others_from_it() {
     };
     assert_eq!(ask(&state, &follows("a")), Action::Idle);
     let Action::Clone { from, .. } = ask(&state, &PostgresStatus::Empty) else {
-        panic!("it has no data");
+        panic!("expected a clone");
     };
     assert_eq!(from, name("a"));
-    // It leads from now on: it stops to follow a, and then streams from the other cluster.
+    // As the new standby leader, b detaches from a and then streams from the remote cluster.
     done(&mut state, leads("b"));
     assert!(matches!(ask(&state, &follows("a")), Action::Detach { .. }));
     assert_eq!(ask(&state, &follows(REMOTE)), Action::Idle);
-    // Whatever timeline the other cluster is on by now.
+    // The remote cluster may be on any timeline by now.
     let mut sealed = standby(200);
     if let PostgresStatus::Standby(own) = &mut sealed {
         (own.receiver, own.follows) = (None, None);
         (own.at_end_of_wal, own.timeline) = (true, TimelineId(77));
     }
     let Action::Attach { to, .. } = ask(&state, &sealed) else {
-        panic!("it is to stream");
+        panic!("expected an attach");
     };
     assert_eq!(to, name(REMOTE));
 }
@@ -99,24 +99,24 @@ fn one_streams_from_the_other_cluster_and_the_others_from_it() {
 #[test]
 fn another_one_leads_when_the_leader_is_lost_and_nobody_is_promoted() {
     let state = following();
-    let mut seen = look(&state);
-    assert_eq!(seen.verdict().0, Verdict::Pass, "nobody succeeds here");
-    if let Some(a) = seen.reports.get_mut(&name("a")) {
+    let mut fixture = look(&state);
+    assert_eq!(fixture.verdict().0, Verdict::Pass, "a standby cluster promotes no member");
+    if let Some(a) = fixture.reports.get_mut(&name("a")) {
         a.age = Duration::from_secs(10);
     }
-    let (Verdict::Propose(command, _), _) = seen.verdict() else {
-        panic!("{:?}", seen.verdict());
+    let (Verdict::Propose(command, _), _) = fixture.verdict() else {
+        panic!("{:?}", fixture.verdict());
     };
     let Command::LeadStandbys { member, .. } = *command else {
         panic!("{command:?}");
     };
-    assert_eq!(member, name("c"), "it has more than b");
+    assert_eq!(member, name("c"), "c is ahead of b");
 }
 
 #[test]
 fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() {
     let mut state = following();
-    let sealed = || ["a", "b"].map(|it| seal(it, 1, 100)).to_vec();
+    let sealed = || ["a", "b"].map(|member| seal(member, 1, 100)).to_vec();
     let first = grant(&state, "a", rule(1, 1, 1, &["b"]), sealed());
     assert!(matches!(put(&mut state, first), Err(Rejected::Refused(_))));
     let ask = Command::Ask {
@@ -124,24 +124,24 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
         kind: RequestKind::Failover { to: name("b") },
         by: String::new(),
     };
-    let refused = commit(&mut state, ask).expect_err("there is a way for that");
-    assert!(refused.to_string().contains("promote-cluster"), "{refused}");
+    let result = commit(&mut state, ask).expect_err("a standby cluster rejects a failover");
+    assert!(result.to_string().contains("promote-cluster"), "{result}");
 
     done(&mut state, set(""));
     assert_eq!(state.settings.standby_cluster, None);
-    // They came on timeline 1, and the other cluster has gone on to 7.
-    let mut seen = look(&state);
-    for (member, report) in &mut seen.reports {
+    // The members were cloned on timeline 1, and the remote cluster has moved on to 7.
+    let mut fixture = look(&state);
+    for (member, report) in &mut fixture.reports {
         let mut own = seal(member.as_str(), 1, 100);
         own.timeline = TimelineId(7);
         report.report.seal = Some(own);
     }
-    assert_eq!(seen.verdict().1, "begins-on");
+    assert_eq!(fixture.verdict().1, "begins-on");
     let timeline = TimelineId(7);
     done(&mut state, Command::BeginOn { timeline });
-    seen.state = state.clone();
-    let (Verdict::Propose(command, _), _) = seen.verdict() else {
-        panic!("{:?}", seen.verdict());
+    fixture.state = state.clone();
+    let (Verdict::Propose(command, _), _) = fixture.verdict() else {
+        panic!("{:?}", fixture.verdict());
     };
     let Command::Grant(first) = *command else {
         panic!("{command:?}");
@@ -150,32 +150,33 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
     assert_eq!(put(&mut state, *first), Ok(Applied::Changed));
     assert_eq!(state.standby_leader, None);
     assert!(commit(&mut state, Command::BeginOn { timeline }).is_err());
-    let refused = commit(&mut state, set("db1:5432"));
-    assert_eq!(refused, Ok(Applied::Changed), "the other way round");
+    let result = commit(&mut state, set("db1:5432"));
+    assert_eq!(result, Ok(Applied::Changed), "the cluster can be demoted again");
 }
 
-/// Found by a scenario: a cluster made of a repository. The control file of a stopped server has the timeline of its last
-/// checkpoint; a primary that was lost soon after its promotion had made none on its own.
+/// A stopped server's control file has the timeline of its last checkpoint. In a cluster restored
+/// from a repository, that is too old if the primary was lost before its first checkpoint after
+/// promotion.
 #[test]
 fn a_new_cluster_begins_with_the_timeline_its_first_data_has_sealed_on() {
     let mut state = formed(Mode::Sync);
-    let mut seen = look(&state);
+    let mut fixture = look(&state);
     let mut own = seal("a", 1, 100);
     own.timeline = TimelineId(3);
-    seen.report("a").seal = Some(own.clone());
-    // Whatever somebody else brings.
+    fixture.report("a").seal = Some(own.clone());
+    // The other members' timelines are ignored.
     own.member = name("b");
     own.timeline = TimelineId(9);
-    seen.report("b").seal = Some(own);
-    let (Verdict::Propose(command, _), "begins-on") = seen.verdict() else {
-        panic!("{:?}", seen.verdict());
+    fixture.report("b").seal = Some(own);
+    let (Verdict::Propose(command, _), "begins-on") = fixture.verdict() else {
+        panic!("{:?}", fixture.verdict());
     };
     let timeline = TimelineId(3);
     assert_eq!(*command, Command::BeginOn { timeline });
     done(&mut state, *command);
-    seen.state = state.clone();
-    let (Verdict::Propose(command, _), _) = seen.verdict() else {
-        panic!("{:?}", seen.verdict());
+    fixture.state = state.clone();
+    let (Verdict::Propose(command, _), _) = fixture.verdict() else {
+        panic!("{:?}", fixture.verdict());
     };
     let Command::Grant(first) = *command else {
         panic!("{command:?}");
@@ -207,11 +208,11 @@ fn the_first_copy_comes_from_there() {
 fn a_cluster_with_a_primary_ends_it_and_forgets_what_counted_once_it_streams() {
     let mut state = serving();
     done(&mut state, set("db1:5432"));
-    let mut seen = look(&state);
+    let mut fixture = look(&state);
     assert_eq!(
-        seen.verdict().0,
+        fixture.verdict().0,
         Verdict::Pass,
-        "its primary ends by itself"
+        "the primary stops by itself"
     );
     done(
         &mut state,
@@ -221,22 +222,22 @@ fn a_cluster_with_a_primary_ends_it_and_forgets_what_counted_once_it_streams() {
             why: "demote-cluster".to_owned(),
         },
     );
-    seen.state = state.clone();
-    let (Verdict::Propose(command, _), "standby-leader") = seen.verdict() else {
-        panic!("{:?}", seen.verdict());
+    fixture.state = state.clone();
+    let (Verdict::Propose(command, _), "standby-leader") = fixture.verdict() else {
+        panic!("{:?}", fixture.verdict());
     };
     done(&mut state, *command);
-    assert_eq!(state.standby_leader, Some(name("a")), "nobody has more");
-    // Until then it can go back to what it was, with all who had confirmed.
-    seen.state = state.clone();
-    assert_eq!(seen.verdict().0, Verdict::Pass);
+    assert_eq!(state.standby_leader, Some(name("a")), "no member is ahead of a");
+    // Until it streams, the demotion can be reverted, so the sync quorum stays live.
+    fixture.state = state.clone();
+    assert_eq!(fixture.verdict().0, Verdict::Pass);
     assert_eq!(state.live_rules.len(), 1);
-    seen.report("a").postgres = follows(REMOTE);
-    assert_eq!(seen.verdict().1, "begins-on");
+    fixture.report("a").postgres = follows(REMOTE);
+    assert_eq!(fixture.verdict().1, "begins-on");
     let timeline = TimelineId(2);
     done(&mut state, Command::BeginOn { timeline });
     assert!(state.live_rules.is_empty() && state.ledger.entries.is_empty());
-    assert_eq!(state.epoch(), Epoch(1), "epochs go on");
+    assert_eq!(state.epoch(), Epoch(1), "the epoch is not reset");
 }
 
 #[test]
@@ -251,7 +252,7 @@ fn who_cannot_stream_for_long_proves_its_place_anew() {
         |own: &PostgresStatus| member_b(&state, own, None, false, &look(&state).reports).action;
     let asked = ask(&own);
     assert!(matches!(asked, Action::Detach { .. }), "{asked:?}");
-    // With an archive to go on with it is left attached, so that replay goes on.
+    // With an archive available, the standby stays attached so that replay continues.
     if let PostgresStatus::Standby(own) = &mut own {
         own.archive_silent_for_ms = Some(0);
     }

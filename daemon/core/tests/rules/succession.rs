@@ -1,4 +1,4 @@
-//! Who takes over, by priority and by what it lacks, and how soon.
+//! The choice of a failover candidate by priority and lag, and the timing of a failover.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use cluster_core::model::{NodeId, PostgresStatus, Tags};
 use crate::cluster::{name, revoke};
 use crate::decisions::{Look, primary};
 
-fn chosen(look: &Look) -> String {
-    let (verdict, code) = look.verdict();
+fn chosen(fixture: &Look) -> String {
+    let (verdict, code) = fixture.verdict();
     let Verdict::Propose(command, _) = verdict else {
         panic!("{code}: {verdict:?}")
     };
@@ -27,50 +27,50 @@ fn chosen(look: &Look) -> String {
 #[test]
 fn among_those_that_are_equally_far_the_higher_priority_is_chosen() {
     for mode in [Mode::Async, Mode::Sync] {
-        let mut look = Look::new();
-        if mode != look.state.settings.mode {
-            look.settings(mode, 1, 1, &[]);
+        let mut fixture = Look::new();
+        if mode != fixture.state.settings.mode {
+            fixture.settings(mode, 1, 1, &[]);
         }
-        revoke(&mut look.state);
-        look.silent("a").sealed("b", 200);
-        look.sealed("c", 200);
-        assert_eq!(chosen(&look), "b", "by name, when nothing else decides");
+        revoke(&mut fixture.state);
+        fixture.silent("a").sealed("b", 200);
+        fixture.sealed("c", 200);
+        assert_eq!(chosen(&fixture), "b", "ties are broken by name");
         let preferred = Tags {
             failover_priority: Some(2),
             ..Tags::default()
         };
-        look.tag("c", preferred);
-        assert_eq!(chosen(&look), "c");
-        look.sealed("b", 210);
-        assert_eq!(chosen(&look), "b", "what it has counts first");
+        fixture.tag("c", preferred);
+        assert_eq!(chosen(&fixture), "c");
+        fixture.sealed("b", 210);
+        assert_eq!(chosen(&fixture), "b", "the LSN outranks the priority");
     }
 }
 
 #[test]
 fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
-    let mut look = Look::new();
-    look.settings(Mode::Async, 1, 1, &[]);
-    let limit = look.state.settings.maximum_lag_on_failover_bytes;
-    let mut told = primary(Vec::new());
-    told.flushed.0 = 200 + limit;
-    look.report("a").postgres = PostgresStatus::Primary(told.clone());
-    revoke(&mut look.state);
-    look.silent("a").sealed("b", 200);
-    assert_eq!(chosen(&look), "b", "exactly the limit");
-    told.flushed.0 += 1;
-    look.report("a").postgres = PostgresStatus::Primary(told);
-    let refused = look.asked(&[], |view| assess(view).refused);
-    let why = refused.iter().find(|(member, _)| *member == name("b"));
-    let why = why.map(|(_, why)| why.as_str()).unwrap_or_default();
-    assert!(why.contains("bytes behind, more than"), "{refused:?}");
-    assert!(matches!(look.verdict().0, Verdict::Wait(_)));
+    let mut fixture = Look::new();
+    fixture.settings(Mode::Async, 1, 1, &[]);
+    let limit = fixture.state.settings.maximum_lag_on_failover_bytes;
+    let mut last_status = primary(Vec::new());
+    last_status.flushed.0 = 200 + limit;
+    fixture.report("a").postgres = PostgresStatus::Primary(last_status.clone());
+    revoke(&mut fixture.state);
+    fixture.silent("a").sealed("b", 200);
+    assert_eq!(chosen(&fixture), "b", "exactly the limit");
+    last_status.flushed.0 += 1;
+    fixture.report("a").postgres = PostgresStatus::Primary(last_status);
+    let refused = fixture.asked(&[], |view| assess(view).refused);
+    let reason = refused.iter().find(|(member, _)| *member == name("b"));
+    let reason = reason.map(|(_, reason)| reason.as_str()).unwrap_or_default();
+    assert!(reason.contains("bytes behind; maximum_lag_on_failover"), "{refused:?}");
+    assert!(matches!(fixture.verdict().0, Verdict::Wait(_)));
 }
 
 #[test]
 fn after_three_failovers_in_a_row_a_silent_primary_gets_its_whole_lease() {
-    let look = Look::new();
+    let fixture = Look::new();
     let ask = |grants: &[Duration], silent_for: Duration| {
-        let view = ClusterView::settled(NodeId(1), &look.state, &look.reports, &[], &look.ages);
+        let view = ClusterView::settled(NodeId(1), &fixture.state, &fixture.reports, &[], &fixture.ages);
         let view = ClusterView {
             recent_grants: grants,
             base_age: silent_for,
@@ -83,12 +83,13 @@ fn after_three_failovers_in_a_row_a_silent_primary_gets_its_whole_lease() {
         }
     };
     let minute = Duration::from_secs(60);
-    let lease = look.asked(&[], |view| view.times.lease);
-    let suspicious = look.asked(&[], |view| view.times.suspect_after()) + Duration::from_millis(1);
+    let lease = fixture.asked(&[], |view| view.times.lease);
+    let suspicious = fixture.asked(&[], |view| view.times.suspect_after()) + Duration::from_millis(1);
     assert_eq!(ask(&[minute; 2], suspicious), "primary-silent");
     assert_eq!(ask(&[minute; 3], suspicious), "flapping");
     assert_eq!(ask(&[minute; 3], lease), "flapping");
-    // It has stopped itself by now: a cluster without a primary is never held up.
+    // The primary has fenced itself by now, and a cluster without a primary never delays its
+    // failover.
     let longer = lease + Duration::from_millis(1);
     assert_eq!(ask(&[minute; 3], longer), "primary-silent");
 }
