@@ -60,13 +60,13 @@ fn set(value: &str) -> Command {
 }
 
 fn look(state: &ClusterState) -> Look {
-    let mut look = Look::at(state.clone());
+    let mut fixture = Look::at(state.clone());
     for (member, lsn) in [("a", 200), ("b", 180), ("c", 190)] {
-        if let Some(fixture) = look.reports.get_mut(&name(member)) {
-            fixture.report.postgres = standby(lsn);
+        if let Some(received) = fixture.reports.get_mut(&name(member)) {
+            received.report.postgres = standby(lsn);
         }
     }
-    look
+    fixture
 }
 
 #[test]
