@@ -1,4 +1,5 @@
-//! Who may connect, as settings: for everybody and for a role, tried before, and never against the daemon.
+//! `pg_hba.conf` rules as settings: cluster-wide and per role, validated first, and unable to lock
+//! out the daemon.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::member::POSTGRES_PORT;
 use cluster_tests::{Cluster, PATIENCE, Wanted, sql, wait_until};
 
-/// Whether `reader` is let in by a member's PostgreSQL.
+/// Tries to connect to a member's PostgreSQL as `reader`.
 fn comes_in(cluster: &Cluster, member: usize) -> Result<(), String> {
     let mut login = cluster.login();
     login.user = "reader".to_owned();
@@ -20,13 +21,13 @@ fn comes_in(cluster: &Cluster, member: usize) -> Result<(), String> {
 }
 
 fn wait_let_in(cluster: &Cluster, member: usize) -> Result<()> {
-    wait_until("reader is let in", PATIENCE, || comes_in(cluster, member))
+    wait_until("reader can connect", PATIENCE, || comes_in(cluster, member))
 }
 
 fn wait_kept_out(cluster: &Cluster, member: usize) -> Result<()> {
-    wait_until("reader is kept out", PATIENCE, || {
+    wait_until("reader is rejected", PATIENCE, || {
         match comes_in(cluster, member) {
-            Err(why) if why.contains("reject") => Ok(()),
+            Err(message) if message.contains("reject") => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })
@@ -43,7 +44,7 @@ fn lines_of_access_follow_the_role_and_can_keep_no_member_out() -> Result<()> {
         "settings",
         "set",
         "primary.hba.10=host all reader all reject",
-        // Tried against the cluster itself: its own lines stand above.
+        // These rules would lock out the cluster itself, but its own rules come first.
         "hba.10=local all all reject",
         "hba.20=host replication all all reject",
     ])?;
@@ -57,17 +58,17 @@ fn lines_of_access_follow_the_role_and_can_keep_no_member_out() -> Result<()> {
         "hba.30=host all all all no_such_method",
         "k=1",
     ];
-    let said = match cluster.ctl(&bad) {
+    let output = match cluster.ctl(&bad) {
         Ok(text) => text,
         Err(error) => format!("{error:#}"),
     };
     for member in &cluster.members {
         let start = format!("{}: hba.30: ", member.name);
-        ensure!(said.contains(&start), "each says it: {said}");
+        ensure!(output.contains(&start), "not every member reported the error: {output}");
     }
     ensure!(cluster.ctl(&["settings", "show", "-o", "tsv"])? == before);
 
-    // Whoever is primary next keeps reader out, and the old one comes back as a standby.
+    // The next primary rejects `reader` too, and the old one rejoins as a standby.
     cluster.members[old].kill_host()?;
     let new = cluster.wait_other_primary(old, PATIENCE)?;
     wait_kept_out(&cluster, new)?;

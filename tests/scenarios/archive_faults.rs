@@ -1,6 +1,6 @@
-//! What an object store and a full disk do to the archive and to backups: nothing is lost, the words say what it is, and
-//! everything goes on by itself. Stores that are away, overloaded, silent or reached over a line that breaks: the chaos
-//! run's menu `store`.
+//! Object store faults and a full disk: nothing is lost, the cause is reported, and archiving and
+//! backups resume automatically. The chaos menu `store` covers unavailable, overloaded and hanging
+//! stores and broken connections.
 
 use std::path::PathBuf;
 
@@ -9,17 +9,17 @@ use cluster_tests::host::Host;
 use cluster_tests::store::Line;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// Megabytes of each host's disk, and of a table that fits on it once.
+/// Sizes in megabytes of each host's disk, and of a table that fits on it only once.
 const DISK: u32 = 1200;
 const TABLE: u32 = 150;
-/// What a member needs to go on.
+/// Free megabytes that a member needs to keep running.
 const LEFT: u32 = 100;
 
-/// `status` says why nothing is archived.
-fn wait_failing(cluster: &Cluster, why: &str) -> Result<()> {
-    wait_until(why, PATIENCE, || {
+/// Waits until `status` reports that archiving fails for this cause.
+fn wait_failing(cluster: &Cluster, cause: &str) -> Result<()> {
+    wait_until(cause, PATIENCE, || {
         let status = cluster.status().map_err(|error| format!("{error:#}"))?;
-        match status.contains("FAILS for") && status.contains(why) {
+        match status.contains("FAILING for") && status.contains(cause) {
             true => Ok(()),
             false => Err(status),
         }
@@ -45,14 +45,14 @@ fn a_store_that_lies_and_credentials_that_expire_lose_nothing_and_are_told() -> 
 
     cluster.spoil_store(Line::Lies)?;
     insert(&cluster, 1, 100)?;
-    wait_failing(&cluster, "is stored, and it is not there")?;
+    wait_failing(&cluster, "`, but it does not exist")?;
     cluster.spoil_store(Line::Whole)?;
     cluster.wait_archived()?;
 
     cluster.spoil_store(Line::Expires)?;
     insert(&cluster, 101, 200)?;
     wait_failing(&cluster, "ExpiredToken")?;
-    // No restart, no reload: the file alone.
+    // Updating the credentials file is enough; no restart or reload is needed.
     cluster.renew_credentials()?;
     cluster.wait_archived()?;
 
@@ -82,27 +82,27 @@ fn a_backup_without_room_for_its_copy_says_so_and_leaves_nothing() -> Result<()>
     let name = member.name.clone();
     let create = ["backup", "create", "--member", &name];
     let refused = cluster.ctl(&create);
-    let why = format!("{:#}", refused.expect_err("there is no room"));
-    println!("{why}");
-    ensure!(why.contains("no room: needs 1"), "{why}");
+    let message = format!("{:#}", refused.expect_err("the disk is too full for a backup"));
+    println!("{message}");
+    ensure!(message.contains("not enough disk space: 1"), "{message}");
     let spool = member.state_dir().join("postgres/backup-spool");
     ensure!(!spool.exists(), "{} is left", spool.display());
     ensure!(
         cluster.wait_healthy(PATIENCE)? == primary,
-        "another primary"
+        "the primary changed"
     );
     std::fs::remove_file(ballast)?;
     let stored = cluster.ctl(&create)?;
-    ensure!(stored.contains("is stored"), "{stored}");
+    ensure!(stored.contains(" completed ("), "{stored}");
     cluster.finish()
 }
 
-/// Fills a volume up to so many megabytes; the file that does.
+/// Fills a volume until `megabytes` remain free. Returns the ballast file.
 fn leave(volume: &std::path::Path, megabytes: u32) -> Result<PathBuf> {
     let mut free = std::process::Command::new("df");
     free.args(["-BM", "--output=avail"]).arg(volume);
-    let said = Host::run(free)?;
-    let free = said.lines().last().context("a line")?.trim();
+    let text = Host::run(free)?;
+    let free = text.lines().last().context("a line")?.trim();
     let free: u32 = free.trim_end_matches('M').parse()?;
     let ballast = volume.join("ballast");
     let mut fill = std::process::Command::new("fallocate");

@@ -1,14 +1,14 @@
-//! A standby without a line to any other member, as its tag `nostream` asks.
+//! A standby tagged `nostream` replays from the archive only.
 
 use anyhow::{Result, ensure};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// Until the standby has what the primary had just now: that is when the next segment is in the archive.
+/// Writes a row, switches the segment, and waits until the standby has it from the archive.
 fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
     cluster.sql(primary, "INSERT INTO t DEFAULT VALUES")?;
     let rows = cluster.sql(primary, "SELECT count(*) FROM t")?;
     cluster.sql(primary, "SELECT pg_switch_wal()")?;
-    wait_until("its rows come from the archive", 2 * PATIENCE, || {
+    wait_until("the standby replays the rows from the archive", 2 * PATIENCE, || {
         let copied = cluster.sql(standby, "SELECT count(*) FROM t");
         match copied.map_err(|error| error.to_string())? {
             copied if copied == rows => Ok(()),
@@ -17,12 +17,12 @@ fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
     })
 }
 
-/// Until some member sends WAL to it, or nobody does.
+/// Waits until some member streams WAL to the standby, or none does.
 fn wait_streams(cluster: &Cluster, standby: usize, wanted: bool) -> Result<()> {
     let name = &cluster.members[standby].name;
     let ask =
         format!("SELECT count(*) FROM pg_stat_replication WHERE application_name LIKE '{name}~%'");
-    wait_until("who sends WAL to it", 2 * PATIENCE, || {
+    wait_until("the standby's streaming state", 2 * PATIENCE, || {
         let others = (0..3).filter(|member| *member != standby);
         let senders = others
             .filter_map(|member| cluster.sql(member, &ask).ok())
@@ -49,13 +49,13 @@ fn a_standby_lives_on_the_archive_alone_through_a_failover_until_its_tag_is_take
     wait_streams(&cluster, standby, false)?;
     wait_rows(&cluster, primary, standby)?;
     let refused = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
-    let refused = refused.expect_err("it is never as far as the primary");
+    let refused = refused.expect_err("a nostream standby never catches up");
     ensure!(format!("{refused:#}").contains("nostream"), "{refused:#}");
 
     cluster.members[primary].kill_host()?;
     ensure!(
         cluster.wait_other_primary(primary, PATIENCE)? == other,
-        "the one that is behind was promoted"
+        "the lagging standby was promoted"
     );
     wait_rows(&cluster, other, standby)?;
     wait_streams(&cluster, standby, false)?;

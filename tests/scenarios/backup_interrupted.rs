@@ -1,5 +1,5 @@
-//! A base backup that was interrupted goes on with what is missing; and the cluster knows its backups while the repository
-//! lets nobody in.
+//! An interrupted base backup resumes with the missing chunks, and the catalog lists backups while
+//! the repository is unreadable.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,12 +9,12 @@ use anyhow::{Context, Result, ensure};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 use serde_json::Value;
 
-/// Slow enough that a daemon dies between two pieces.
+/// Slow enough to kill the daemon between two chunks.
 const SLOW: &str = "piece_size = \"1MB\"\nmax_rate = \"1MB\"\n";
 const ROWS: &str =
     "CREATE TABLE filler AS SELECT md5(random()::text) FROM generate_series(1, 200000)";
 
-/// The pieces of the database's archive that are in the repository.
+/// The chunks of the base archive that are in the repository.
 fn pieces(cluster: &Cluster) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![cluster.repository()];
@@ -24,7 +24,7 @@ fn pieces(cluster: &Cluster) -> Vec<PathBuf> {
             let name = entry.file_name().to_string_lossy().into_owned();
             match path.is_dir() {
                 true => folders.push(path),
-                // What is being written has another ending.
+                // A chunk that is still being written has a different suffix.
                 false if name.starts_with("base.tar.0") && name.ends_with(".zst") => {
                     found.push(path)
                 }
@@ -48,33 +48,33 @@ fn a_backup_whose_daemon_died_goes_on_with_the_pieces_that_are_missing() -> Resu
     let mut cluster = Wanted::new("interrupted").repository_with(SLOW).start()?;
     let primary = cluster.wait_healthy(PATIENCE)?;
     cluster.sql(primary, ROWS)?;
-    let taker = (primary + 1) % 3;
-    let name = cluster.members[taker].name.clone();
+    let source = (primary + 1) % 3;
+    let name = cluster.members[source].name.clone();
     let create = ["backup", "create", "--member", &name];
     let mut first = cluster.ctl_command(&create)?;
     let mut first = first.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    // Pieces are also uploaded while pg_basebackup runs, but only a complete copy can be resumed.
-    let state_dir = cluster.members[taker].state_dir();
+    // Chunks are also uploaded while pg_basebackup runs, but only a complete copy can be resumed.
+    let state_dir = cluster.members[source].state_dir();
     let progress = state_dir.join("postgres/backup-spool/clusterd-upload.json");
-    wait_until("some pieces are stored", PATIENCE, || {
+    wait_until("some chunks are stored", PATIENCE, || {
         match pieces(&cluster).len() {
             _ if !progress.exists() => Err("pg_basebackup is still running".to_owned()),
             few @ 0..3 => Err(format!("{few}")),
             _ => Ok(()),
         }
     })?;
-    cluster.members[taker].kill_daemon()?;
-    ensure!(!first.wait()?.success(), "it was stored already");
-    let facts = |path: &PathBuf| Ok(fs::metadata(path)?.modified()?);
+    cluster.members[source].kill_daemon()?;
+    ensure!(!first.wait()?.success(), "the backup had already finished");
+    let modified = |path: &PathBuf| Ok(fs::metadata(path)?.modified()?);
     let before = pieces(&cluster);
-    let times: Result<Vec<_>> = before.iter().map(facts).collect();
+    let times: Result<Vec<_>> = before.iter().map(modified).collect();
     let times = times?;
     ensure!(listed(&cluster)?.is_empty(), "there is a manifest");
 
-    cluster.members[taker].start()?;
+    cluster.members[source].start()?;
     cluster.wait_healthy(PATIENCE)?;
-    let said = cluster.ctl(&create)?;
-    ensure!(said.contains("is stored (full)"), "{said}");
+    let output = cluster.ctl(&create)?;
+    ensure!(output.contains("completed (full)"), "{output}");
     let all = pieces(&cluster);
     ensure!(
         all.len() > before.len() + 3,
@@ -82,12 +82,12 @@ fn a_backup_whose_daemon_died_goes_on_with_the_pieces_that_are_missing() -> Resu
         before.len(),
         all.len()
     );
-    // The last one may have come to its place after the daemon was gone.
+    // The last chunk may have arrived after the daemon was killed.
     for (path, was) in before.iter().zip(times).take(before.len() - 1) {
-        ensure!(facts(path)? == was, "{} was sent again", path.display());
+        ensure!(modified(path)? == was, "{} was sent again", path.display());
     }
-    let log = fs::read_to_string(cluster.members[taker].log())?;
-    ensure!(log.contains("an interrupted base backup goes on"), "{log}");
+    let log = fs::read_to_string(cluster.members[source].log())?;
+    ensure!(log.contains("resuming an interrupted base backup"), "{log}");
 
     let copy = cluster.restore("copy", &["--latest"])?;
     let rows = copy.sql("SELECT count(*) FROM filler")?;
@@ -101,12 +101,12 @@ fn the_cluster_knows_it_without_the_repository(cluster: &Cluster) -> Result<()> 
     let there = listed(cluster)?;
     ensure!(there.len() == 1, "{there:?}");
     cluster.close_repository()?;
-    wait_until("the catalogue has it", PATIENCE, || match listed(cluster) {
+    wait_until("the catalog lists the backup", PATIENCE, || match listed(cluster) {
         Ok(known) if known == there => Ok(()),
         other => Err(format!("{other:?}")),
     })?;
-    let said = cluster.ctl_command(&["backup", "list"])?.output()?;
-    let said = String::from_utf8_lossy(&said.stderr).into_owned();
-    ensure!(said.contains("cannot be read here"), "{said}");
+    let output = cluster.ctl_command(&["backup", "list"])?.output()?;
+    let output = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.contains("Could not read the repository"), "{output}");
     cluster.open_repository()
 }

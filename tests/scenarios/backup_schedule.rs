@@ -1,4 +1,4 @@
-//! Backups that the cluster takes by itself: one at a time, on a standby, whoever leads.
+//! Scheduled backups run one at a time, on a standby, across leader changes.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,7 +7,7 @@ use cluster_tests::cluster::write_private;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 use serde_json::Value;
 
-/// Slow enough that a leader is lost and another one elected meanwhile.
+/// Slow enough for a leader election to complete during the backup.
 const RATE: &str = "\n[backup]\nmax_rate = \"1MB\"\n";
 const ROWS: &str =
     "CREATE TABLE filler AS SELECT md5(random()::text) FROM generate_series(1, 200000)";
@@ -24,8 +24,8 @@ fn slow_cluster() -> Result<Cluster> {
     cluster.wait_healthy(PATIENCE)?;
     let primary = cluster.wait_primary(PATIENCE)?;
     cluster.sql(primary, ROWS)?;
-    // The leader's loss is not to be a failover too.
-    wait_until("a leader beside the primary", PATIENCE, || {
+    // Losing the leader must not also cause a failover.
+    wait_until("a leader that is not the primary", PATIENCE, || {
         let found = status(&cluster).map_err(|error| format!("{error:#}"))?;
         let (leader, primary) = (found["raft_leader"].as_str(), found["primary"].as_str());
         match leader.is_some() && primary.is_some() && leader != primary {
@@ -54,7 +54,7 @@ fn place(cluster: &Cluster, name: &str) -> Result<usize> {
     found.with_context(|| format!("no member {name}"))
 }
 
-/// Waits until the newest run is as wanted; the whole status.
+/// Waits until the newest run matches. Returns the whole status.
 fn wait_run(
     cluster: &Cluster,
     what: &str,
@@ -78,7 +78,7 @@ fn is_over(run: &Value) -> bool {
     run["ended_unix_ms"].is_u64()
 }
 
-/// A schedule whose moments are days away: what is taken now is its first backup, and the only one.
+/// A schedule that is next due in days, so it takes only its initial backup.
 pub fn far_away() -> Result<String> {
     let days = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / 86_400;
     let names = ["thu", "fri", "sat", "sun", "mon", "tue", "wed"];
@@ -90,16 +90,16 @@ pub fn far_away() -> Result<String> {
 fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
     let mut cluster = slow_cluster()?;
     let refused = cluster.ctl(&["settings", "set", "backup_schedule=sometimes", "--yes"]);
-    let why = format!("{:#}", refused.expect_err("no schedule"));
-    ensure!(why.contains("daily 02:00"), "{why}");
+    let message = format!("{:#}", refused.expect_err("no schedule"));
+    ensure!(message.contains("daily 02:00"), "{message}");
 
     let schedule = format!("backup_schedule={}", far_away()?);
     cluster.ctl(&["settings", "set", &schedule, "--yes"])?;
     let begun = wait_run(&cluster, "a backup to begin", PATIENCE, is_open)?;
-    let taker = text(&begun["backups"]["newest"]["member"])?;
+    let runner = text(&begun["backups"]["newest"]["member"])?;
     let leader = text(&begun["raft_leader"])?;
-    ensure!(taker != leader, "{taker} leads");
-    ensure!(taker != text(&begun["primary"])?, "{taker} is the primary");
+    ensure!(runner != leader, "{runner} leads");
+    ensure!(runner != text(&begun["primary"])?, "{runner} is the primary");
 
     let lost = place(&cluster, &leader)?;
     cluster.members[lost].kill_daemon()?;
@@ -113,14 +113,14 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
     let meanwhile = &other["backups"]["newest"];
     ensure!(
         is_open(meanwhile),
-        "over already, this shows nothing: {meanwhile}"
+        "inconclusive: the backup already ended: {meanwhile}"
     );
     cluster.members[lost].start()?;
 
-    let ended = wait_run(&cluster, "its end", 2 * PATIENCE, is_over)?;
+    let ended = wait_run(&cluster, "the backup ends", 2 * PATIENCE, is_over)?;
     let run = &ended["backups"]["newest"];
     ensure!(run["failure"].is_null() && run["attempt"] == 1, "{run}");
-    ensure!(run["member"] == taker.as_str(), "{run}");
+    ensure!(run["member"] == runner.as_str(), "{run}");
     ensure!(
         run["due_unix_ms"] == begun["backups"]["newest"]["due_unix_ms"],
         "{run}"
@@ -138,9 +138,9 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
     println!("{shown}\n{history}");
     cluster.wait_healthy(PATIENCE)?;
 
-    // The next one, and its taker's daemon dies: the next daemon of that member says so.
+    // The daemon that runs the next backup dies; after a restart it reports the failure.
     cluster.ctl(&["settings", "set", "backup_schedule=* * * * *", "--yes"])?;
-    let second = wait_run(&cluster, "the next moment", 2 * PATIENCE, |next| {
+    let second = wait_run(&cluster, "the next scheduled backup", 2 * PATIENCE, |next| {
         is_open(next) && next["due_unix_ms"] != run["due_unix_ms"]
     })?;
     ensure!(second["backups"]["schedule"] == "* * * * *", "{second}");
@@ -150,13 +150,13 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
         due.is_some_and(|due| due % 60_000 == 0) && next == due.map(|due| due + 60_000),
         "{second}"
     );
-    let taker = place(&cluster, &text(&second["backups"]["newest"]["member"])?)?;
+    let runner = place(&cluster, &text(&second["backups"]["newest"]["member"])?)?;
     cluster.ctl(&["settings", "set", "backup_schedule=off", "--yes"])?;
-    cluster.members[taker].kill_daemon()?;
-    cluster.members[taker].start()?;
-    let failed = wait_run(&cluster, "its failure", PATIENCE, is_over)?;
-    let why = text(&failed["backups"]["newest"]["failure"])?;
-    ensure!(why.contains("ended while it was at it"), "{why}");
+    cluster.members[runner].kill_daemon()?;
+    cluster.members[runner].start()?;
+    let failed = wait_run(&cluster, "the backup fails", PATIENCE, is_over)?;
+    let message = text(&failed["backups"]["newest"]["failure"])?;
+    ensure!(message.contains("stopped during the run"), "{message}");
     ensure!(failed["backups"]["newest_stored"] == *run, "{failed}");
     cluster.wait_healthy(PATIENCE)?;
     cluster.finish()

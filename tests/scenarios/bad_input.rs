@@ -1,4 +1,4 @@
-//! What is refused: each with a clear message, and the directories are as they were.
+//! Invalid input is rejected with a clear message and leaves the directories unchanged.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use cluster_tests::logs::tail;
 use cluster_tests::member::fingerprint;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// A change of the configuration, and what must be said about it.
+/// Text to replace in the config file, its replacement, and what the error must mention.
 const CONFIGS: &[(&str, &str, &str)] = &[
     ("preset = \"lan\"", "preset = ", "clusterd.toml"),
     (
@@ -37,7 +37,7 @@ fn bad_configurations_are_refused_and_change_nothing() -> Result<()> {
     let mut cluster = Wanted::new("bad-config").make()?;
     let good = std::fs::read_to_string(cluster.members[0].config_file())?;
     let before = prints(&cluster)?;
-    for (from, to, said) in CONFIGS {
+    for (from, to, expected) in CONFIGS {
         ensure!(good.contains(from), "the configuration has no {from:?}");
         write_private(
             &cluster.members[0].config_file(),
@@ -47,7 +47,7 @@ fn bad_configurations_are_refused_and_change_nothing() -> Result<()> {
         let code = cluster.members[0].wait_for_end(PATIENCE)?;
         let log = tail(&cluster.members[0].log(), 30);
         ensure!(code == 2 || code == 1, "{to}: ended with {code}");
-        ensure!(log.contains(said), "{to}: nothing about {said}: {log}");
+        ensure!(log.contains(expected), "{to}: nothing about {expected}: {log}");
         std::fs::remove_file(cluster.members[0].log())?;
         ensure!(prints(&cluster)? == before, "{to}: a directory changed");
     }
@@ -87,8 +87,8 @@ fn member_with_another_secret_is_kept_out() -> Result<()> {
             .iter()
             .map(|member| tail(&member.log(), 50))
             .collect();
-        let is_said = logs.iter().any(|log| log.contains("secret"));
-        if is_said { Ok(()) } else { Err(logs.concat()) }
+        let is_logged = logs.iter().any(|log| log.contains("secret"));
+        if is_logged { Ok(()) } else { Err(logs.concat()) }
     })?;
     cluster.expect_error("secret");
     cluster.finish()
@@ -119,7 +119,7 @@ fn port_in_use_is_said_and_changes_nothing() -> Result<()> {
     let log = tail(&cluster.members[0].log(), 20);
     squatter.kill()?;
     squatter.wait()?;
-    ensure!(code != 0, "it ended as if all were well");
+    ensure!(code != 0, "the daemon exited successfully");
     ensure!(log.contains("8008"), "nothing about the port: {log}");
     ensure!(prints(&cluster)? == before, "a directory changed");
     cluster.expect_error("8008");
@@ -137,9 +137,9 @@ fn changes_without_the_token_are_refused() -> Result<()> {
             Some(token) => command.env("CLUSTERCTL_TOKEN", token),
         };
         let answer = command.output().context("run clusterctl")?;
-        let said = String::from_utf8_lossy(&answer.stderr).into_owned();
-        ensure!(!answer.status.success(), "it was done: {said}");
-        ensure!(said.contains("token"), "nothing about the token: {said}");
+        let expected = String::from_utf8_lossy(&answer.stderr).into_owned();
+        ensure!(!answer.status.success(), "it was done: {expected}");
+        ensure!(expected.contains("token"), "nothing about the token: {expected}");
     }
     ensure!(
         cluster.wait_healthy(PATIENCE)? == primary,
@@ -155,13 +155,13 @@ fn requests_to_members_that_do_not_exist_or_are_not_there_change_nothing() -> Re
     let epoch =
         |cluster: &Cluster| cluster.sql(primary, "SELECT timeline_id FROM pg_control_checkpoint()");
     let before = epoch(&cluster)?;
-    let refused = |cluster: &Cluster, words: &[&str], said: &str| -> Result<()> {
+    let refused = |cluster: &Cluster, words: &[&str], expected: &str| -> Result<()> {
         let answer = cluster.ctl_command(words)?.output()?;
-        let talk = String::from_utf8_lossy(&answer.stderr).into_owned();
-        ensure!(!answer.status.success(), "{words:?} was done: {talk}");
+        let stderr = String::from_utf8_lossy(&answer.stderr).into_owned();
+        ensure!(!answer.status.success(), "{words:?} was done: {stderr}");
         ensure!(
-            talk.contains(said),
-            "{words:?}: nothing about {said}: {talk}"
+            stderr.contains(expected),
+            "{words:?}: nothing about {expected}: {stderr}"
         );
         Ok(())
     };
@@ -173,18 +173,19 @@ fn requests_to_members_that_do_not_exist_or_are_not_there_change_nothing() -> Re
     ] {
         refused(&cluster, words, "nobody")?;
     }
-    // One that exists and is not there.
+    // A member that exists but is down.
     let gone = (primary + 1) % 3;
     let name = cluster.members[gone].name.clone();
     cluster.members[gone].kill_host()?;
     let volume = cluster.members[gone].volume();
     let files = fingerprint(&volume)?;
-    wait_until("its silence is noticed", PATIENCE, || {
+    wait_until("the member is reported unreachable", PATIENCE, || {
         refused(&cluster, &["switchover", "--to", &name, "--yes"], &name)
             .map_err(|error| format!("{error:#}"))
     })?;
     ensure!(fingerprint(&volume)? == files, "its files changed");
-    // A request made before the silence counted has fenced the writers; they are let in again.
+    // A request accepted before the member counted as unreachable has fenced the writers; wait
+    // until the primary serves again.
     let after = wait_until("the primary serves as before", PATIENCE, || {
         match epoch(&cluster) {
             Ok(now) if cluster.primaries() == [primary] => Ok(now),
@@ -201,8 +202,8 @@ fn requests_to_members_that_do_not_exist_or_are_not_there_change_nothing() -> Re
     cluster.finish()
 }
 
-/// A member comes back with the Raft store of another cluster, same names, same addresses, same
-/// secret: as when a host was restored from the wrong image.
+/// A member returns with the Raft store of another cluster that has the same names, addresses and
+/// secret, as when a host is restored from the wrong image.
 #[test]
 fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result<()> {
     let kept = tempfile::tempdir()?;
@@ -217,7 +218,7 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
     copy(&other.members[2].state_dir().join("raft"), &store)?;
     other.finish()?;
     let mut cluster = Wanted::new("this-cluster").start()?;
-    // m3 must be a standby, so that the others go on without it.
+    // m3 must be a standby, so that the others continue without it.
     while cluster.wait_healthy(PATIENCE)? == 2 {
         cluster.ctl(&["switchover", "--to", "m1", "--yes"])?;
         cluster.wait_other_primary(2, PATIENCE)?;
@@ -234,10 +235,10 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
     };
     let (before, history) = (files(&cluster)?, cluster.get(primary, "/history")?.body);
     cluster.members[2].start()?;
-    wait_until("both sides say why", PATIENCE, || {
+    wait_until("both sides log the rejection", PATIENCE, || {
         let silent: Vec<String> = [primary, 2]
             .into_iter()
-            .map(|place| tail(&cluster.members[place].log(), 200))
+            .map(|index| tail(&cluster.members[index].log(), 200))
             .filter(|log| !log.contains("raft-refused") || !log.contains("of cluster"))
             .collect();
         match silent.is_empty() {
@@ -246,7 +247,7 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
         }
     })?;
     cluster_tests::stays(
-        "the cluster goes on as it was",
+        "the cluster is unaffected",
         Duration::from_secs(5),
         || {
             let is_same = cluster.primaries() == [primary]
@@ -256,13 +257,14 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
             if is_same { Ok(()) } else { Err(cluster.seen()) }
         },
     )?;
-    ensure!(files(&cluster)? == before, "the stranger's files changed");
+    ensure!(files(&cluster)? == before, "the rejected member's files changed");
     let ready = cluster.get(2, "/readiness")?.status;
-    ensure!(ready != 200, "it says that it is ready: {ready}");
+    ensure!(ready != 200, "the rejected member reports ready: {ready}");
     cluster.finish()
 }
 
-/// Data that another major version made, before the first start and in place of a member's own.
+/// A data directory of another major version, both before the first start and replacing a member's
+/// own.
 #[test]
 fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
     let mut cluster = Wanted::new("other-major").make()?;
@@ -274,7 +276,7 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
             .arg(member.data_dir());
         Host::run(make).map(drop)
     };
-    let sentence = "it is of major version 16, the programs are of 15";
+    let sentence = "the data has major version 16, but the binaries have version 15";
     initdb(&cluster)?;
     let before = fingerprint(&cluster.members[1].volume())?;
     cluster.expect_error("the data directory cannot be used");
@@ -299,7 +301,7 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
         fingerprint(&cluster.members[1].volume())? == before,
         "the directory changed"
     );
-    // Moved aside, the cluster forms; then it comes back in place of the member's own.
+    // Without that directory the cluster forms; then it replaces the member's own.
     cluster.members[1].wipe_disk()?;
     cluster.members[1].start()?;
     let primary = cluster.wait_healthy(PATIENCE)?;
@@ -313,9 +315,9 @@ fn data_directory_of_another_major_is_refused_and_left_alone() -> Result<()> {
     initdb(&cluster)?;
     let before = fingerprint(&cluster.members[1].volume())?;
     cluster.members[1].start()?;
-    wait_until("status says why", PATIENCE, || {
+    wait_until("status reports the cause", PATIENCE, || {
         match cluster.ctl(&["status"]) {
-            Ok(said) if said.contains(sentence) => Ok(()),
+            Ok(expected) if expected.contains(sentence) => Ok(()),
             seen => Err(format!("{seen:?}")),
         }
     })?;

@@ -1,4 +1,4 @@
-//! First start and second start.
+//! Bootstrap and restart of a cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,7 +12,7 @@ fn members_start_in_any_order_and_form_one_cluster() -> Result<()> {
     let mut cluster = Wanted::new("any-order").make()?;
     for late in [2, 0] {
         cluster.members[late].start()?;
-        wait_until("it answers", PATIENCE, || {
+        wait_until("the daemon answers", PATIENCE, || {
             cluster
                 .get(late, "/liveness")
                 .map(drop)
@@ -71,7 +71,8 @@ fn second_start_keeps_cluster_and_data() -> Result<()> {
     cluster.finish()
 }
 
-/// As in a container that is entered: the process's session began outside and has the number 0 there.
+/// As with `exec` into a container: the session leader is outside the namespace, so the session ID
+/// is 0.
 #[test]
 fn a_member_in_a_process_namespace_of_its_own_joins() -> Result<()> {
     let mut cluster = Wanted::new("process-namespace").make()?;
@@ -79,7 +80,7 @@ fn a_member_in_a_process_namespace_of_its_own_joins() -> Result<()> {
     cluster.members[2].through = words.map(str::to_owned).to_vec();
     cluster.start_all()?;
     cluster.wait_healthy(PATIENCE)?;
-    // It is process 1 there: whoever loses its parent is its child, and must not stay when it has ended.
+    // The daemon is PID 1 there, so it inherits orphans and must reap them.
     let outside = cluster.members[2].daemon_pid()?;
     let children = fs::read_to_string(format!("/proc/{outside}/task/{outside}/children"))?;
     let first = children.trim().to_owned();
@@ -104,7 +105,7 @@ fn a_member_in_a_process_namespace_of_its_own_joins() -> Result<()> {
     cluster.finish()
 }
 
-/// Writes into the new cluster through the connection it is given, then waits while there is a file that says so.
+/// Inserts a row through the given connection, then waits while the file `hold` exists.
 const FIRST_PROGRAM: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 1
 psql -X -q "$1" -c "INSERT INTO first VALUES ('program')" || exit 1
@@ -137,14 +138,14 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
         let socket = member.state_dir().join("socket").display().to_string();
         let words = ["-X", "-A", "-t", "-h", &socket, "-d", "postgres", "-c", sql];
         let mut psql = psql;
-        let said = psql.args(words).output()?;
-        ensure!(said.status.success(), "{said:?}");
-        Ok::<_, anyhow::Error>(String::from_utf8(said.stdout)?.trim().to_owned())
+        let output = psql.args(words).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok::<_, anyhow::Error>(String::from_utf8(output.stdout)?.trim().to_owned())
     };
-    // Whose socket has the table, and who streams it.
+    // Queries through the local socket, because TCP clients are not admitted yet.
     let has_row = |member| at(member, "SELECT count(*) FROM first").is_ok_and(|rows| rows != "0");
     let mut first = None;
-    wait_until("everybody has what the program wrote", 2 * PATIENCE, || {
+    wait_until("every member has the row of post_command", 2 * PATIENCE, || {
         first = (0..3)
             .find(|member| at(*member, "SELECT pg_is_in_recovery()").is_ok_and(|it| it == "f"));
         match first.is_some() && (0..3).all(has_row) {
@@ -153,8 +154,8 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
         }
     })?;
     let first = first.context("a primary")?;
-    // Before it is proven, nobody but the primary may go on.
-    wait_until("standbys confirm, and may take over", PATIENCE, || {
+    // Until the sync quorum is verified, no standby can be promoted.
+    wait_until("both standbys are synchronous", PATIENCE, || {
         let status = cluster.ctl(&["status", "-o", "json"]);
         let status = status.map_err(|error| format!("{error:#}"))?;
         let status: serde_json::Value =
@@ -166,11 +167,11 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
     })?;
     ensure!(
         cluster.sql(first, "SELECT 1").is_err() && cluster.primaries().is_empty(),
-        "clients are let in before the program has ended"
+        "clients were admitted before post_command ended"
     );
     cluster.members[first].kill_host()?;
     stays(
-        "clients wait for the next one, too",
+        "the next primary does not admit clients either",
         Duration::from_secs(4),
         || match (0..3).find(|member| cluster.sql(*member, "CREATE TABLE too_soon ()").is_ok()) {
             None => Ok(()),
@@ -193,7 +194,7 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
     cluster.finish()
 }
 
-/// Called as Patroni calls one; the first time it fails.
+/// A clone command with Patroni's calling convention. The first call fails.
 const OWN_CLONE: &str = r#"#!/bin/sh
 echo "$@" >> HERE/called
 test "$(wc -l < HERE/called)" -gt 1 || { echo "no snapshot yet" >&2; exit 3; }
@@ -216,7 +217,7 @@ fn a_program_of_the_operators_makes_the_copy_and_a_server_does_where_it_fails() 
     let text = OWN_CLONE.replace("HERE", &here.display().to_string());
     fs::write(&program, text.replace("BIN", &bin))?;
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
-    // Whoever PostgreSQL belongs to writes here.
+    // The PostgreSQL user writes here.
     fs::set_permissions(here, fs::Permissions::from_mode(0o777))?;
     let lines = format!(
         "[postgres]\nclone_methods = [\"command\", \"basebackup\"]\nclone_command = [\"{}\", \"--fast\"]\n",
@@ -227,7 +228,7 @@ fn a_program_of_the_operators_makes_the_copy_and_a_server_does_where_it_fails() 
     fs::write(file, text)?;
     cluster.start_all()?;
     let primary = cluster.wait_healthy(PATIENCE)?;
-    ensure!(primary != 2, "m3 made the first data");
+    ensure!(primary != 2, "m3 bootstrapped the cluster");
     let called = || fs::read_to_string(here.join("called"));
     ensure!(called()?.lines().count() == 1, "{}", called()?);
     cluster.sql(primary, "CREATE TABLE t AS SELECT 42 AS answer")?;

@@ -1,9 +1,9 @@
-//! A standby that streams from another one, as its tag asks.
+//! Cascading replication with the `replicatefrom` tag.
 
 use anyhow::{Result, ensure};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// Until the walsender of `member` that serves `standby` says so.
+/// Waits until `standby` streams from `member`.
 fn wait_streams(cluster: &Cluster, standby: usize, member: usize) -> Result<()> {
     let name = &cluster.members[standby].name;
     let ask = format!(
@@ -30,10 +30,10 @@ fn a_standby_streams_from_the_one_its_tag_names_and_from_the_primary_when_that_o
     set(last, &from(middle))?;
     wait_streams(&cluster, last, middle)?;
     let looped = set(middle, &from(last)).expect_err("neither would get any WAL");
-    ensure!(format!("{looped:#}").contains("comes back"), "{looped:#}");
+    ensure!(format!("{looped:#}").contains("replication cycle"), "{looped:#}");
     cluster.sql(primary, "CREATE TABLE t AS SELECT 42 AS answer")?;
     let has_row = |cluster: &Cluster| {
-        wait_until("the row at the end of the line", PATIENCE, || match cluster
+        wait_until("the row on the cascaded standby", PATIENCE, || match cluster
             .sql(last, "SELECT answer FROM t")
         {
             Ok(found) if found == ["42"] => Ok(()),
@@ -47,7 +47,7 @@ fn a_standby_streams_from_the_one_its_tag_names_and_from_the_primary_when_that_o
     cluster.members[middle].start()?;
     cluster.wait_healthy(2 * PATIENCE)?;
 
-    // Whoever takes over: the other one follows it, and nothing is lost.
+    // Whichever standby is promoted, the other follows it and nothing is lost.
     cluster.members[primary].kill_host()?;
     let new = cluster.wait_other_primary(primary, PATIENCE)?;
     let other = if new == middle { last } else { middle };

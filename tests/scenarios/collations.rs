@@ -1,5 +1,5 @@
-//! A standby whose host sorts text by another version of its library, as after an upgrade of its operating
-//! system: PostgreSQL with a library loaded before its own that tells another version of ICU.
+//! A standby with a different collation library version, as after an OS upgrade. A preloaded
+//! library makes PostgreSQL see another ICU version.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,10 +9,11 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{PATIENCE, Wanted, wait_until};
 
-/// The function by which ICU tells the version of a collation; its name ends with the version of the library.
+/// The ICU function that returns a collation's version. The symbol name ends with the library
+/// version.
 const TELLS: &[u8] = b"ucol_getVersion_";
 
-/// A folder of programs like `bin`, whose server finds another version of ICU.
+/// Creates a copy of `bin` whose server sees another ICU version.
 fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
     fs::create_dir_all(folder)?;
     for program in fs::read_dir(bin)? {
@@ -61,18 +62,18 @@ fn l4_a_member_that_sorts_text_otherwise_is_promoted_only_with_permission() -> R
     cluster.members[upgraded].start()?;
     cluster.wait_streaming(2, PATIENCE)?;
 
-    let says =
+    let wait_mismatch =
         |cluster: &cluster_tests::Cluster, (member, version): (usize, &str), wanted: bool| {
-            let what = format!("{} sorts otherwise: {wanted}", names[member]);
-            let by = format!("sorts text (ICU de) by version {version}");
+            let what = format!("{} has a collation mismatch: {wanted}", names[member]);
+            let by = format!("has collation version {version}");
             wait_until(&what, PATIENCE, || {
-                let said = cluster.ctl(&["explain", &names[member]]);
-                let said = said.map_err(|error| format!("{error:#}"))?;
-                let is_said = said.contains(&by);
-                (is_said == wanted).then_some(()).ok_or(said)
+                let output = cluster.ctl(&["explain", &names[member]]);
+                let output = output.map_err(|error| format!("{error:#}"))?;
+                let is_reported = output.contains(&by) && output.contains("for locale ICU de,");
+                (is_reported == wanted).then_some(()).ok_or(output)
             })
         };
-    says(&cluster, (upgraded, "9.8 "), true)?;
+    wait_mismatch(&cluster, (upgraded, "9.8 "), true)?;
     let moved = |cluster: &cluster_tests::Cluster| {
         cluster.ctl(&["switchover", "--to", &names[upgraded], "--yes"])
     };
@@ -80,8 +81,8 @@ fn l4_a_member_that_sorts_text_otherwise_is_promoted_only_with_permission() -> R
     let refused = format!("{refused:#}");
     ensure!(refused.contains("accept_other_collations"), "{refused}");
 
-    // Neither is it the next one by itself, whatever is preferred; also when it has just been started and there is
-    // nobody to compare with.
+    // It is not promoted automatically either, despite its priority, even right after a restart
+    // when there is no primary to compare with.
     let prefer = [
         "settings",
         "set",
@@ -100,15 +101,15 @@ fn l4_a_member_that_sorts_text_otherwise_is_promoted_only_with_permission() -> R
     cluster.wait_healthy(2 * PATIENCE)?;
 
     cluster.ctl(&["settings", "set", "accept_other_collations=true", "--yes"])?;
-    says(&cluster, (upgraded, "9.8 "), false)?;
+    wait_mismatch(&cluster, (upgraded, "9.8 "), false)?;
     moved(&cluster)?;
     let new = cluster.wait_healthy(2 * PATIENCE)?;
     ensure!(new == upgraded, "{} is the primary", names[new]);
-    // Now the others have the other order.
+    // Now the other members have the mismatch.
     cluster.ctl(&["settings", "set", "accept_other_collations=", "--yes"])?;
-    says(&cluster, (other, ""), true)?;
+    wait_mismatch(&cluster, (other, ""), true)?;
     let refused = cluster.ctl(&["switchover", "--to", &names[other], "--yes"]);
-    let refused = format!("{:#}", refused.expect_err("it sorts as before"));
-    ensure!(refused.contains("by 9.8"), "{refused}");
+    let refused = format!("{:#}", refused.expect_err("the target has the old collation version"));
+    ensure!(refused.contains(" has 9.8"), "{refused}");
     cluster.finish()
 }

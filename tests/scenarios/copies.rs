@@ -1,4 +1,4 @@
-//! A second repository that is kept as a copy of the first.
+//! A second repository that mirrors the first.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use cluster_tests::member::give_to_postgres;
 use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
 
-/// The objects below a folder of a repository, by their paths.
+/// The relative paths of all objects below a directory.
 fn objects(folder: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut folders = vec![folder.to_owned()];
@@ -72,17 +72,17 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
 
     let aside = cluster.folder.join("lost");
     std::fs::rename(&near, &aside)?;
-    wait_until("somebody says that nothing can be copied", PATIENCE, || {
-        let is_told = |place: usize| -> Result<bool> {
-            let text = cluster.get(place, "/metrics")?.body;
+    wait_until("a member reports that mirroring fails", PATIENCE, || {
+        let is_failing = |index: usize| -> Result<bool> {
+            let text = cluster.get(index, "/metrics")?.body;
             let mut lines = text.lines();
             Ok(lines.any(|it| {
                 it.starts_with("clusterd_repository_copy_failing{") && it.ends_with(" 1")
             }))
         };
-        match (0..cluster.members.len()).any(|place| is_told(place).unwrap_or(false)) {
+        match (0..cluster.members.len()).any(|index| is_failing(index).unwrap_or(false)) {
             true => Ok(()),
-            false => Err("nobody does".to_owned()),
+            false => Err("no member reports it".to_owned()),
         }
     })?;
     let scratch = cluster.folder.join("scratch");
@@ -95,8 +95,8 @@ fn when_the_repository_is_lost_its_copy_has_every_backup_and_all_wal() -> Result
         .arg("--scratch")
         .arg(&scratch);
     for mut command in [verify, tool(&cluster, "audit", far.path())] {
-        let said = orphans::output(&mut command)?;
-        ensure!(said.status.success(), "{said:?}");
+        let output = orphans::output(&mut command)?;
+        ensure!(output.status.success(), "{output:?}");
     }
     std::fs::rename(&aside, &near)?;
     cluster.finish()

@@ -1,11 +1,11 @@
-//! Runbooks of disaster recovery as they are written: docs/runbooks/mistaken-delete.md, and docs/runbooks/lost-site.md.
+//! Follows the runbooks docs/runbooks/mistaken-delete.md and docs/runbooks/lost-site.md.
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
 use cluster_tests::member::{fingerprint, give_to_postgres};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// A program of ours or PostgreSQL's, as PostgreSQL's user.
+/// Runs a binary as the PostgreSQL user.
 fn run(cluster: &Cluster, program: &std::path::Path, arguments: &[&str]) -> Result<String> {
     let mut command = cluster.clients.command_as_postgres(program);
     command.args(arguments);
@@ -19,7 +19,7 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
     cluster.sql(primary, "CREATE TABLE kept (number int PRIMARY KEY)")?;
     cluster.sql(primary, "INSERT INTO kept SELECT generate_series(1, 100)")?;
     cluster.ctl(&["backup", "create"])?;
-    // A timeline that is not the first, and rows that are in no backup.
+    // Creates a second timeline, and rows that are in no backup.
     cluster.members[primary].kill_host()?;
     let primary = cluster.wait_other_primary(primary, PATIENCE)?;
     cluster.sql(primary, "INSERT INTO kept SELECT generate_series(101, 200)")?;
@@ -28,20 +28,20 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
         member.wipe_disk()?;
     }
 
-    // Step 1 and 2: what is there, and is it whole?
+    // Steps 1 and 2: list the backups and audit the archive.
     let old = cluster.repository();
     let old = old.to_str().context("a path")?;
     let program = cluster.backup_program();
     let listed = run(&cluster, &program, &["list", "--repository", old])?;
     ensure!(listed.contains("complete"), "{listed}");
     let audited = run(&cluster, &program, &["audit", "--repository", old])?;
-    ensure!(audited.starts_with("Every moment since"), "{audited}");
+    ensure!(audited.starts_with("Point-in-time recovery is possible"), "{audited}");
 
-    // Step 3: another repository for the new cluster, which begins with what is in the old one.
-    // The folder of its lease, which it gives back, may be left.
-    let place = cluster.repository();
+    // Step 3: a new repository for the new cluster, which bootstraps from the old one. The
+    // directory of its released lease may remain in the old one.
+    let old_repository = cluster.repository();
     let files = || -> Result<Vec<String>> {
-        let print = fingerprint(&place)?;
+        let print = fingerprint(&old_repository)?;
         let files = print.lines().filter(|line| !line.starts_with('.'));
         Ok(files.map(str::to_owned).collect())
     };
@@ -57,7 +57,7 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
         cluster.edit_config(member, "[[members]]", &first)?;
     }
 
-    // Step 4: one of them restores.
+    // Step 4: one member restores.
     cluster.start_all()?;
     let primary = cluster.wait_healthy(PATIENCE * 2)?;
     let count = "SELECT count(*) FROM kept";
@@ -74,24 +74,24 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
         })?;
     }
 
-    // Step 5: a backup of its own; the old repository is as it was.
+    // Step 5: a first backup; the old repository is unchanged.
     let stored = cluster.ctl(&["backup", "create"])?;
-    ensure!(stored.contains("is stored"), "{stored}");
+    ensure!(stored.contains(" completed ("), "{stored}");
     cluster.wait_archived()?;
     let new = new.to_str().context("a path")?;
     let audited = run(&cluster, &program, &["audit", "--repository", new])?;
     println!("{audited}");
-    ensure!(audited.starts_with("Every moment since"), "{audited}");
-    ensure!(files()? == before, "somebody wrote into the old repository");
+    ensure!(audited.starts_with("Point-in-time recovery is possible"), "{audited}");
+    ensure!(files()? == before, "the old repository was modified");
     cluster.finish()
 }
 
-/// A copy that a member makes; it removes itself.
-fn look_into_a_sandbox(cluster: &Cluster, moment: &str) -> Result<()> {
-    let start = ["restore", "--sandbox", "--to", moment, "--keep-for"];
-    let said = cluster.ctl(&[&start[..], &["1h", "-o", "json"]].concat())?;
-    let said = said.get(said.find('{').context("a document")?..);
-    let made: serde_json::Value = serde_json::from_str(said.context("a document")?)?;
+/// Queries a sandbox that a member restores; it is removed when it stops.
+fn look_into_a_sandbox(cluster: &Cluster, time: &str) -> Result<()> {
+    let start = ["restore", "--sandbox", "--to", time, "--keep-for"];
+    let output = cluster.ctl(&[&start[..], &["1h", "-o", "json"]].concat())?;
+    let output = output.get(output.find('{').context("a document")?..);
+    let made: serde_json::Value = serde_json::from_str(output.context("a document")?)?;
     let text = |key: &str| made[key].as_str().context("a text");
     let mut members = cluster.members.iter();
     let member = members.find(|it| Some(&*it.name) == made["member"].as_str());
@@ -132,13 +132,13 @@ fn what_a_mistaken_delete_took_is_brought_back_into_the_running_cluster() -> Res
     cluster.ctl(&["backup", "create"])?;
     cluster.sql(primary, "UPDATE kept SET note = 'newer' WHERE number = 7")?;
     let now = "SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00')";
-    let moment = cluster.sql(primary, now)?.into_iter().next();
-    let moment = moment.context("a moment")?;
-    // The mistake, and work that goes on and must stay.
+    let time = cluster.sql(primary, now)?.into_iter().next();
+    let time = time.context("no timestamp")?;
+    // The mistake, followed by a write that must survive.
     cluster.sql(primary, "DELETE FROM kept WHERE number < 50")?;
     cluster.sql(primary, "INSERT INTO kept VALUES (101, 'after')")?;
     cluster.wait_archived()?;
-    look_into_a_sandbox(&cluster, &moment)?;
+    look_into_a_sandbox(&cluster, &time)?;
 
     let repository = cluster.repository();
     let repository = repository.to_str().context("a path")?;
@@ -150,10 +150,10 @@ fn what_a_mistaken_delete_took_is_brought_back_into_the_running_cluster() -> Res
     let bin = cluster.members[0].bin.clone();
     let bin_dir = bin.to_str().context("a path")?;
     let program = cluster.backup_program();
-    let arguments = ["--repository", repository, "--into", into, "--to", &moment];
+    let arguments = ["--repository", repository, "--into", into, "--to", &time];
     let plan = [&["restore"], &arguments[..], &["--dry-run"]].concat();
-    let said = run(&cluster, &program, &plan)?;
-    ensure!(said.contains("Dry run"), "{said}");
+    let output = run(&cluster, &program, &plan)?;
+    ensure!(output.contains("Dry run"), "{output}");
     let start = ["--start", "--bin-dir", bin_dir];
     let restore = [&["restore"], &arguments[..], &start].concat();
     run(&cluster, &program, &restore)?;

@@ -1,5 +1,5 @@
-//! The drill most scenarios share: writers write, something breaks, somebody else takes over, it is
-//! repaired, and what was acknowledged is compared with what is there.
+//! The test procedure that most scenarios share: run writers, inject a fault, wait for the
+//! failover, repair, and compare the acknowledged rows with the stored ones.
 
 use std::time::Duration;
 
@@ -10,38 +10,39 @@ use cluster_tests::{Cluster, History, PATIENCE, Writers, wait_until};
 /// Length of a lease in preset `lan`.
 pub const LEASE: Duration = Duration::from_secs(3);
 
-/// Longest write outage a scenario accepts: several times the target, because scenarios run on busy
-/// machines and ask what happens; how fast it is, the benchmark measures.
+/// Longest accepted write outage. It is several times the target because scenarios run on busy
+/// machines and test behavior; the benchmark measures speed.
 pub const LONGEST_OUTAGE: Duration = Duration::from_secs(15);
 
-/// Longest time without a row when nobody had to take over: shorter than any failover by an expired lease. On a
-/// quiet machine it is far less.
+/// Longest accepted outage without a failover: shorter than any failover after a lease expiry. On
+/// an idle machine it is far less.
 pub const NO_FAILOVER: Duration = LEASE;
 
-/// Pause of the drill's writers between rows: four of them still tell an outage to a few milliseconds, and leave
-/// the processors to the cluster.
+/// Pause between rows. Four writers still measure an outage to a few milliseconds, and leave the
+/// CPUs to the cluster.
 const PAUSE: Duration = Duration::from_millis(15);
 
-/// Writers at work on a healthy cluster.
+/// Writers running against a healthy cluster.
 pub struct Drill {
-    /// Who was primary before the blow.
+    /// The primary before the fault.
     pub primary: usize,
     following: Writers,
-    /// One on each member, which stays there whatever it is.
+    /// One writer pinned to each member, whatever its role.
     canaries: Vec<Writers>,
     began: Duration,
 }
 
 impl Drill {
-    /// Starts writers, some of them bound to one member each, and waits until they write.
+    /// Starts the writers, including the pinned ones, and waits until they write.
     pub fn begin(cluster: &Cluster) -> Result<Self> {
         let primary = cluster.wait_healthy(PATIENCE)?;
         Self::begin_on(cluster, primary)
     }
 
-    /// The same, once so many of at least so many standbys confirm every commit.
+    /// Like [`Drill::begin`], once `confirmations` of at least `standbys` standbys acknowledge each
+    /// commit.
     pub fn begin_confirmed(cluster: &Cluster, confirmations: u32, standbys: usize) -> Result<Self> {
-        // A standby nobody needs joins only after half a minute.
+        // A standby that is not needed joins the sync quorum only after 30 seconds.
         let primary = cluster.wait_settled(confirmations, standbys, 2 * PATIENCE)?;
         Self::begin_on(cluster, primary)
     }
@@ -52,9 +53,9 @@ impl Drill {
         options.pause = PAUSE;
         let following = cluster.writers(&options);
         let databases =
-            (0..cluster.members.len()).filter(|place| !cluster.members[*place].is_witness);
+            (0..cluster.members.len()).filter(|index| !cluster.members[*index].is_witness);
         let canaries = databases.map(|member| cluster.canary(member)).collect();
-        wait_until("writers at work", PATIENCE, || match following.count() {
+        wait_until("the writers are writing", PATIENCE, || match following.count() {
             rows if rows >= 100 => Ok(()),
             rows => Err(format!("{rows} rows")),
         })?;
@@ -66,7 +67,7 @@ impl Drill {
         })
     }
 
-    /// Waits until another member serves and the writers have found it; who.
+    /// Waits until the writers use another primary, and returns it.
     pub fn wait_takeover(&self, cluster: &Cluster) -> Result<usize> {
         let new = cluster.wait_other_primary(self.primary, PATIENCE)?;
         let address = cluster.members[new].host.address.clone();
@@ -79,9 +80,9 @@ impl Drill {
         Ok(new)
     }
 
-    /// Waits until rows come in again after this moment.
+    /// Waits until a row is acknowledged after `since`.
     pub fn wait_writing(&self, since: Duration) -> Result<()> {
-        wait_until("writers at work again", PATIENCE, || {
+        wait_until("the writers resume", PATIENCE, || {
             self.following
                 .newest_after(since)
                 .map(drop)
@@ -94,20 +95,22 @@ impl Drill {
         self.following.count()
     }
 
-    /// Longest time without a row since a moment.
+    /// Longest time without an acknowledged row since `from`.
     pub fn outage_since(&self, from: Duration) -> Duration {
         self.following.so_far().outage(from, clock())
     }
 
-    /// As [`Drill::end`], and every acknowledged row is on every member, and all members are equal.
+    /// Like [`Drill::end`], and also checks that all members are equal and have every acknowledged
+    /// row.
     pub fn end_complete(self, cluster: &Cluster) -> Result<(History, Duration)> {
         let (history, outage) = self.end(cluster)?;
         cluster.require_complete(&history)?;
         Ok((history, outage))
     }
 
-    /// Ends the writers when all is healthy again, and checks what holds after every blow: no two
-    /// primaries at once, and nothing of the newest reign missing. Gives the longest outage too.
+    /// Stops the writers once the cluster is healthy, and checks the invariants: never two
+    /// primaries at once, and no row of the newest epoch is missing. Also returns the longest
+    /// outage.
     pub fn end(self, cluster: &Cluster) -> Result<(History, Duration)> {
         let now = clock();
         self.wait_writing(now)?;
@@ -124,10 +127,10 @@ impl Drill {
         let lost = missing.iter().find(|row| row.timeline == newest);
         ensure!(
             lost.is_none(),
-            "acknowledged in this reign and missing: {lost:?}"
+            "a row acknowledged in this epoch is missing: {lost:?}"
         );
         eprintln!(
-            "outage {outage:?}, {} rows acknowledged, {} of older reigns missing",
+            "outage {outage:?}, {} rows acknowledged, {} of older epochs missing",
             history.rows.len(),
             missing.len()
         );

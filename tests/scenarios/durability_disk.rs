@@ -1,5 +1,5 @@
-//! Mode `sync`: the disk of a standby stands still, a real one, while everything else of it goes on: its
-//! daemon is heard, its PostgreSQL answers and receives, and nothing that it receives is flushed.
+//! Mode `sync` with a standby whose disk hangs: its daemon is reachable and its PostgreSQL answers
+//! and receives WAL, but nothing is flushed.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use cluster_tests::{Cluster, PATIENCE, Wanted};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
-/// Megabytes of each member's disk.
+/// Size of each member's disk in megabytes.
 const DISK: u32 = 400;
 
-/// A frozen disk, until this is dropped.
+/// Keeps a member's disk frozen until dropped.
 struct Frozen<'a>(&'a Cluster, usize);
 
 impl<'a> Frozen<'a> {
@@ -30,8 +30,8 @@ impl Drop for Frozen<'_> {
     }
 }
 
-/// Nobody else confirms, so commits go on without it, by the rule: that its disk stands still is not the
-/// primary's fault.
+/// There is no other synchronous standby, so commits continue without one. The hanging disk is not
+/// the primary's fault.
 #[test]
 fn the_disk_of_the_last_standby_stands_still_and_the_primary_stays_and_goes_on() -> Result<()> {
     let mut cluster = Wanted::new("disk-last")
@@ -41,20 +41,21 @@ fn the_disk_of_the_last_standby_stands_still_and_the_primary_stays_and_goes_on()
         .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
-    let blow = clock();
+    let fault_at = clock();
     let frozen = Frozen::new(&cluster, standby)?;
-    cluster.wait_rule(primary, "nobody is waited for", PATIENCE, |rule| {
+    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
         rule.is_degraded()
     })?;
     drill.wait_writing(clock() + Duration::from_secs(2))?;
-    let outage = drill.outage_since(blow);
-    eprintln!("writes waited {outage:?} for a disk that stands still");
+    let outage = drill.outage_since(fault_at);
+    eprintln!("writes waited {outage:?} for the hanging disk");
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     drop(frozen);
-    // It confirms again: what was acknowledged without it is on it, and the primary may be lost.
+    // Once it is synchronous again it has all rows acknowledged without it, so the primary may
+    // fail.
     ensure!(
         cluster.wait_settled(1, 1, 2 * PATIENCE)? == primary,
-        "a failover"
+        "there was a failover"
     );
     cluster.members[primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
@@ -75,13 +76,13 @@ fn the_disk_of_one_of_two_standbys_stands_still_it_leaves_the_rule_and_no_commit
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let (primary, standby) = (drill.primary, (drill.primary + 1) % 3);
     let name = cluster.members[standby].name.clone();
-    let blow = clock();
+    let fault_at = clock();
     let frozen = Frozen::new(&cluster, standby)?;
-    cluster.wait_rule(primary, "it left", PATIENCE, |rule| {
+    cluster.wait_rule(primary, "the standby leaves the sync quorum", PATIENCE, |rule| {
         rule.confirmations == 1 && !rule.members.contains(&name)
     })?;
     drill.wait_writing(clock() + Duration::from_secs(4))?;
-    let outage = drill.outage_since(blow);
+    let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
     drop(frozen);
     cluster.wait_healthy(PATIENCE)?;

@@ -1,5 +1,5 @@
-//! Mode `sync` and `strict`: whatever happens to a primary under load, every acknowledged row is on
-//! every member afterwards, and no member differs from another.
+//! Modes `sync` and `strict`: after any fault of a primary under load, every member has every
+//! acknowledged row and all members are equal.
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster_tests::host::Host;
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 
-/// Something done to a member.
+/// An action on a member.
 type Step = fn(&mut Cluster, usize) -> Result<()>;
 
-/// What happens to a primary, and how it is repaired.
+/// A fault of the primary and its repair.
 struct Blow {
     what: &'static str,
     blow: Step,
@@ -41,19 +41,20 @@ const CUT_OFF: Blow = Blow {
     repair: |cluster, old| cluster.members[old].heal(),
 };
 
-/// Its writes are acknowledged up to the last moment of the lease, by standbys that are about to be sealed.
+/// Standbys that are about to be sealed acknowledge its writes until the lease ends.
 const WITHOUT_PEERS: Blow = Blow {
-    what: "it is cut off from its peers, and replication goes on",
+    what: "it is cut off from its peers while replication continues",
     blow: |cluster, primary| {
         cluster.members[primary].cut(&Cut::Port(cluster_tests::member::GRPC_PORT))
     },
     repair: |cluster, old| cluster.members[old].heal(),
 };
 
-/// Breaks the primary under load, waits for the next one, repairs, compares; one blow after the other.
-fn loses_nothing(name: &str, mode: &str, blows: &[Blow]) -> Result<()> {
+/// For each fault in turn: breaks the primary under load, waits for the failover, repairs and
+/// compares.
+fn loses_nothing(name: &str, mode: &str, faults: &[Blow]) -> Result<()> {
     let mut cluster = Wanted::new(name).mode(mode).start()?;
-    for Blow { what, blow, repair } in blows {
+    for Blow { what, blow, repair } in faults {
         let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
         let old = drill.primary;
         blow(&mut cluster, old)?;
@@ -70,8 +71,8 @@ fn loses_nothing(name: &str, mode: &str, blows: &[Blow]) -> Result<()> {
 
 #[test]
 fn in_sync_a_primary_lost_frozen_or_cut_off_under_load_loses_no_acknowledged_row() -> Result<()> {
-    let blows = [HOST_LOST, FROZEN, CUT_OFF, WITHOUT_PEERS];
-    loses_nothing("sync-blows", "sync", &blows)
+    let faults = [HOST_LOST, FROZEN, CUT_OFF, WITHOUT_PEERS];
+    loses_nothing("sync-blows", "sync", &faults)
 }
 
 #[test]
@@ -79,7 +80,7 @@ fn in_strict_a_lost_primary_host_under_load_loses_no_acknowledged_row() -> Resul
     loses_nothing("strict-host-lost", "strict", &[HOST_LOST])
 }
 
-/// Every commit waits for both standbys, so either of them alone has everything.
+/// Every commit waits for both standbys, so either one has all acknowledged rows.
 #[test]
 fn with_two_confirmations_primary_and_standby_may_be_lost_one_after_the_other() -> Result<()> {
     let mut cluster = Wanted::new("sync-two-lost")
@@ -89,7 +90,7 @@ fn with_two_confirmations_primary_and_standby_may_be_lost_one_after_the_other() 
         .start()?;
     let drill = Drill::begin_confirmed(&cluster, 2, 2)?;
     let old = drill.primary;
-    let other = (0..3).find(|place| *place != old).unwrap_or_default();
+    let other = (0..3).find(|index| *index != old).unwrap_or_default();
     cluster.members[old].kill_host()?;
     cluster.members[other].kill_host()?;
     drill.wait_takeover(&cluster)?;
@@ -99,8 +100,8 @@ fn with_two_confirmations_primary_and_standby_may_be_lost_one_after_the_other() 
     cluster.finish()
 }
 
-/// One confirmation, three copies, five voters: the primary and the standby that confirmed go
-/// together. The third member has votes enough and must not be promoted: it may lack rows [A2].
+/// k = 1, three databases, five voters: the primary and an acknowledging standby fail together. The
+/// third member has enough votes but may lack rows, so it must not be promoted.
 #[test]
 fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_promoted()
 -> Result<()> {
@@ -111,21 +112,21 @@ fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     let rule = cluster.rule_on(old)?;
-    let places: Vec<usize> = (0..3).filter(|place| *place != old).collect();
+    let places: Vec<usize> = (0..3).filter(|index| *index != old).collect();
     let lost = places
         .iter()
         .copied()
-        .find(|place| rule.members.contains(&cluster.members[*place].name))
+        .find(|index| rule.members.contains(&cluster.members[*index].name))
         .unwrap_or(places[0]);
     cluster.members[old].kill_host()?;
     cluster.members[lost].kill_host()?;
-    wait_until("the reign is over", PATIENCE, || {
+    wait_until("the epoch has ended", PATIENCE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),
         }
     })?;
-    stays("nobody is promoted", 4 * LEASE, || {
+    stays("no member is promoted", 4 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),
@@ -133,14 +134,14 @@ fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_
     })?;
     let status = cluster.status()?;
     ensure!(status.contains("missing-members"), "{status}");
-    for place in [old, lost] {
-        let name = &cluster.members[place].name;
+    for index in [old, lost] {
+        let name = &cluster.members[index].name;
         ensure!(
             status.contains(name.as_str()),
             "{name} is not named: {status}"
         );
     }
-    // One of the two is enough: with it every set that may have confirmed is met.
+    // One of the two is enough: the survivors then intersect every set that may have acknowledged.
     cluster.members[lost].start()?;
     cluster.wait_other_primary(old, PATIENCE)?;
     cluster.members[old].start()?;
@@ -149,19 +150,19 @@ fn with_one_confirmation_primary_and_confirming_standby_lost_together_nobody_is_
     cluster.finish()
 }
 
-/// pgconsul #199: the old primary returns while the others are choosing.
+/// pgconsul #199: the old primary returns during the election.
 #[test]
 fn in_sync_an_old_primary_that_returns_in_the_middle_of_the_election_loses_nothing() -> Result<()> {
     let mut cluster = Wanted::new("sync-returns").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     cluster.members[old].kill_host()?;
-    wait_until("the reign is revoked", PATIENCE, || {
-        let is_told = |place: &usize| {
-            let log = cluster_tests::logs::tail(&cluster.members[*place].log(), 200);
-            *place != old && log.contains("primary-silent")
+    wait_until("the epoch is revoked", PATIENCE, || {
+        let is_logged = |index: &usize| {
+            let log = cluster_tests::logs::tail(&cluster.members[*index].log(), 200);
+            *index != old && log.contains("primary-silent")
         };
-        match (0..3).any(|place| is_told(&place)) {
+        match (0..3).any(|index| is_logged(&index)) {
             true => Ok(()),
             false => Err(cluster.seen()),
         }
@@ -174,14 +175,14 @@ fn in_sync_an_old_primary_that_returns_in_the_middle_of_the_election_loses_nothi
     cluster.finish()
 }
 
-/// Patroni #3703: WAL that nobody was told of, a checkpoint and a switch of the segment, is no lag.
+/// Patroni #3703: unreplicated WAL without commits (a checkpoint, a segment switch) is not lag.
 #[test]
 fn in_sync_an_idle_primary_with_wal_of_its_own_is_replaced_at_once() -> Result<()> {
     let mut cluster = Wanted::new("sync-idle").mode("sync").start()?;
     let old = cluster.wait_settled(1, 1, 2 * PATIENCE)?;
     cluster.sql(old, "CREATE TABLE kept AS SELECT 1 AS x")?;
     cluster.members[old].cut(&Cut::PeersPort(cluster.peers_of(old), 5432))?;
-    // Without a checkpoint: what is shown is not how long a disk takes.
+    // No checkpoint here, so that the test does not depend on disk speed.
     let own = "SELECT pg_logical_emit_message(false, 'own', 'x')::text, pg_switch_wal()";
     cluster.sql(old, own)?;
     cluster.members[old].kill_host()?;
@@ -193,8 +194,8 @@ fn in_sync_an_idle_primary_with_wal_of_its_own_is_replaced_at_once() -> Result<(
     cluster.finish()
 }
 
-/// CNPG #11114: the target was chosen before the old primary had stopped, and rows that only the
-/// other standby had confirmed were lost in a planned move.
+/// CNPG #11114: the target was chosen before the old primary had stopped, so a switchover lost rows
+/// that only the other standby had acknowledged.
 #[test]
 fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()> {
     let cluster = Wanted::new("sync-switchover").mode("sync").start()?;
@@ -202,16 +203,16 @@ fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()>
     for turn in 0..3 {
         let primary = cluster.wait_settled(1, 1, PATIENCE)?;
         let target = (primary + 1 + turn % 2) % 3;
-        // The target's receiver stands still for a moment: the other one confirms.
+        // Stop the target's WAL receiver briefly, so that the other standby acknowledges.
         let receiver = cluster.members[target].postgres_process("walreceiver")?;
         cluster_tests::member::signal(receiver, nix::sys::signal::Signal::SIGSTOP)?;
         let since = clock();
         drill.wait_writing(since)?;
         cluster_tests::member::signal(receiver, nix::sys::signal::Signal::SIGCONT)?;
         let name = cluster.members[target].name.clone();
-        // Refused, done, or called off: nothing may be lost in any case.
-        let said = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
-        eprintln!("switchover to {name}: {said:?}");
+        // Whether it is refused, completed or aborted, nothing may be lost.
+        let output = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
+        eprintln!("switchover to {name}: {output:?}");
         drill.wait_writing(clock())?;
     }
     let (history, _) = drill.end_complete(&cluster)?;
@@ -219,8 +220,8 @@ fn in_sync_switchovers_under_load_lose_nothing_whoever_confirmed() -> Result<()>
     cluster.finish()
 }
 
-/// A session that is ended in the middle of a statement leaves the record of its abort behind, flushed by
-/// nobody yet. The target has to have that too, or the old primary is ahead of it and stays the primary.
+/// A session terminated mid-statement leaves an unflushed abort record. The target must receive
+/// that too, or the old primary is ahead of it and remains primary.
 #[test]
 fn in_sync_every_switchover_under_load_reaches_its_target() -> Result<()> {
     let cluster = Wanted::new("sync-switchovers").mode("sync").start()?;
@@ -235,8 +236,8 @@ fn in_sync_every_switchover_under_load_reaches_its_target() -> Result<()> {
     cluster.finish()
 }
 
-/// resource-agents #24: a standby that had left the rule is promoted in place of the one that
-/// confirmed.
+/// resource-agents #24: a standby that had left the sync quorum was promoted instead of the one
+/// that acknowledged.
 #[test]
 fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_it_is() -> Result<()>
 {
@@ -249,7 +250,7 @@ fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_
     let behind = (old + 1) % 3;
     let name = cluster.members[behind].name.clone();
     cluster.members[behind].stop_postgres()?;
-    cluster.wait_rule(old, "the rule goes on without it", PATIENCE, |rule| {
+    cluster.wait_rule(old, "the standby leaves the sync quorum", PATIENCE, |rule| {
         rule.confirmations == 1 && !rule.members.contains(&name)
     })?;
     let without = clock();
@@ -263,15 +264,16 @@ fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_
     cluster.finish()
 }
 
-/// X28, and what was found beside it: a returning primary with a tail of its own must not stream under
-/// a name that counts, because its position makes PostgreSQL acknowledge what nobody has.
+/// A returning primary with diverged WAL must not stream under a synchronous name: its position
+/// would make PostgreSQL acknowledge commits that no standby has.
 #[test]
 fn x28_a_diverged_old_primary_never_counts_before_it_was_rewound() -> Result<()> {
     let cluster = Wanted::new("sync-diverged").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     cluster.isolate(old)?;
-    // A megabyte that nobody else gets; it waits for a confirmation that never comes.
+    // A megabyte that no standby receives; the commit waits for an acknowledgement that never
+    // comes.
     let tail = format!(
         "psql -h {} -U postgres -c \"CREATE TABLE tail AS SELECT repeat('x', 100) AS v \
          FROM generate_series(1, 10000)\" >/dev/null 2>&1",
@@ -279,7 +281,7 @@ fn x28_a_diverged_old_primary_never_counts_before_it_was_rewound() -> Result<()>
     );
     let mut shell = cluster.clients.command(std::path::Path::new("timeout"));
     shell.args(["5", "sh", "-c", &tail]);
-    // It ends with the reign, or with its time.
+    // It ends with the epoch or at its timeout.
     let _ = Host::run(shell);
     let new = drill.wait_takeover(&cluster)?;
     let name = cluster.members[old].name.clone();
@@ -290,7 +292,7 @@ fn x28_a_diverged_old_primary_never_counts_before_it_was_rewound() -> Result<()>
          AND flush_lsn > pg_current_wal_flush_lsn()"
     );
     wait_until("it streams again", PATIENCE, || {
-        // A hit may only be a race of two reads: the same one twice is none.
+        // One hit may be a race between two reads; the same hit twice is not.
         let twice = [cluster.sql(new, &beyond), cluster.sql(new, &beyond)];
         match twice {
             [Ok(first), Ok(second)] if !first.is_empty() && first == second => {

@@ -1,5 +1,5 @@
-//! What PostgreSQL itself does wrong when one of its processes stands still at a bad moment, with a
-//! whole cluster around it. The codes are those of `docs/internals/hazards.md`.
+//! PostgreSQL's own hazards when one of its processes hangs at a bad time, tested in a full
+//! cluster. Test name prefixes refer to `docs/internals/hazards.md`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LEASE};
 
-/// Pid of the walsender that serves a member, on the primary's host.
+/// The PID of the primary's walsender for a standby.
 pub fn walsender_of(cluster: &Cluster, primary: usize, standby: usize) -> Result<i32> {
     let name = &cluster.members[standby].name;
     let ask =
@@ -22,8 +22,9 @@ pub fn walsender_of(cluster: &Cluster, primary: usize, standby: usize) -> Result
     found.concat().parse().with_context(|| format!("{found:?}"))
 }
 
-/// X2: `SHOW` prints the new value, and commits pass as before, because the checkpointer has not told
-/// the others. A rule that is not in force must not be counted on: the old one goes on counting.
+/// `SHOW` prints the new value but commits pass as before, because the checkpointer has not
+/// published it. A sync quorum that is not in force must not be relied on; the old one still
+/// counts.
 #[test]
 fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
     let mut cluster = Wanted::new("checkpointer")
@@ -33,7 +34,7 @@ fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
     cluster.members[standby].stop_postgres()?;
-    cluster.wait_rule(primary, "nobody is waited for", PATIENCE, |rule| {
+    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
         rule.is_degraded()
     })?;
     let checkpointer = cluster.members[primary].postgres_process("checkpointer")?;
@@ -42,15 +43,15 @@ fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
     cluster.wait_rule(primary, "the fence is set", PATIENCE, |rule| {
         !rule.is_degraded()
     })?;
-    // Commits go on: the rule is written down and not in force.
+    // Commits continue: the sync quorum is configured but not in force.
     drill.wait_writing(clock() + Duration::from_millis(500))?;
     let rule = cluster.rule_on(primary)?;
     ensure!(
         rule.members.is_empty(),
-        "names were set before the proof: {rule:?}"
+        "standby names were set before verification: {rule:?}"
     );
     cluster.members[primary].kill_host()?;
-    stays("nobody is promoted", 3 * LEASE, || {
+    stays("no member is promoted", 3 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             [one] if one == primary => Ok(()),
@@ -63,23 +64,23 @@ fn x2_a_rule_that_the_checkpointer_holds_up_is_not_counted_on() -> Result<()> {
     cluster.finish()
 }
 
-/// X10: the receiver lives on although its upstream was taken away, because the startup process that
-/// would end it stands still. Its position is no seal.
+/// The WAL receiver outlives the removal of its upstream, because the startup process that would
+/// stop it hangs. Its position cannot be used as a seal.
 #[test]
 fn x10_standbys_whose_startup_process_stands_still_lose_nothing() -> Result<()> {
     let cluster = Wanted::new("startup").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     let mut stopped = Vec::new();
-    for standby in (0..3).filter(|place| *place != old) {
+    for standby in (0..3).filter(|index| *index != old) {
         let startup = cluster.members[standby].postgres_process("startup")?;
         signal(startup, Signal::SIGSTOP)?;
         stopped.push(startup);
     }
-    // Replication goes on while the others give the primary up.
+    // Replication continues while the other members revoke the primary.
     cluster.members[old].cut(&Cut::Port(GRPC_PORT))?;
     stays(
-        "nobody is promoted on a position that may grow",
+        "no standby is promoted while its position may advance",
         2 * LEASE,
         || match cluster.primaries()[..] {
             [] => Ok(()),
@@ -98,8 +99,8 @@ fn x10_standbys_whose_startup_process_stands_still_lose_nothing() -> Result<()> 
     cluster.finish()
 }
 
-/// X8, X9: a connection that was cut half stays open on the primary, the standby comes again, and
-/// PostgreSQL counts both. With a slot of its own it cannot come twice.
+/// A half-open connection remains on the primary, the standby reconnects, and PostgreSQL would
+/// count both. A slot per standby prevents the second connection.
 #[test]
 fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
     let mut cluster = Wanted::new("twice-counted")
@@ -111,7 +112,7 @@ fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
     let primary = drill.primary;
     let (half, gone) = ((primary + 1) % 3, (primary + 2) % 3);
     cluster.members[gone].kill_host()?;
-    // The receiver dies without a word to the primary, whose walsender stands still.
+    // The receiver dies unnoticed, because the primary's walsender is stopped.
     let sender = walsender_of(&cluster, primary, half)?;
     signal(sender, Signal::SIGSTOP)?;
     let receiver = cluster.members[half].postgres_process("walreceiver")?;
@@ -120,7 +121,7 @@ fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
     let rows = drill.count();
     let twice = "SELECT count(*)::text FROM pg_stat_replication WHERE sync_priority > 0 \
                  GROUP BY application_name HAVING count(*) > 1";
-    stays("one standby is not two", 2 * LEASE, || {
+    stays("one standby does not count twice", 2 * LEASE, || {
         if drill.count() > rows {
             return Err(format!("{} rows, there were {rows}", drill.count()));
         }
@@ -129,7 +130,7 @@ fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
             _ => Ok(()),
         }
     })?;
-    // It may be gone with its server already.
+    // It may have exited with its server already.
     let _ = signal(sender, Signal::SIGCONT);
     cluster.members[gone].start()?;
     drill.wait_writing(clock())?;
@@ -137,7 +138,8 @@ fn x9_a_standby_that_reconnects_is_not_counted_twice() -> Result<()> {
     cluster.finish()
 }
 
-/// X7: anything may call itself by the name of a standby. The clients' network may not replicate at all.
+/// Any client can use a standby's `application_name`, so the client network may not replicate at
+/// all.
 #[test]
 fn x7_a_stranger_with_a_standbys_name_is_not_let_in_to_confirm() -> Result<()> {
     let mut cluster = Wanted::new("stranger")
@@ -162,15 +164,16 @@ fn x7_a_stranger_with_a_standbys_name_is_not_let_in_to_confirm() -> Result<()> {
     stranger.args(["--synchronous", "--no-loop", "-d", &conninfo, "-D"]);
     stranger.arg(&folder);
     let refused = Host::run(stranger);
-    let said = format!("{refused:?}");
-    ensure!(refused.is_err() && said.contains("pg_hba.conf"), "{said}");
+    let output = format!("{refused:?}");
+    ensure!(refused.is_err() && output.contains("pg_hba.conf"), "{output}");
     cluster.members[standby].start()?;
     drill.wait_writing(clock())?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
 
-/// The same from a member's own host, where nobody refuses it: it has the name and not the member's slot.
+/// The same from a member's host, which `pg_hba.conf` admits: the client has the name but not the
+/// member's slot.
 #[test]
 fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
     let mut cluster = Wanted::new("stranger-inside")
@@ -179,7 +182,7 @@ fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
         .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
-    cluster.expect_error("no member's standby counts for commits");
+    cluster.expect_error("counted as a synchronous standby but belongs to no member");
     let ask = "SELECT application_name FROM pg_stat_replication WHERE sync_priority > 0";
     let name = cluster.sql(primary, ask)?.concat();
     let folder = cluster.folder.join("stranger-inside");
@@ -195,22 +198,23 @@ fn x7_a_stranger_on_a_members_own_host_is_ended_and_counted() -> Result<()> {
     stranger.args(["--synchronous", "--no-loop", "-d", &conninfo, "-D"]);
     stranger.arg(&folder);
     let ended = Host::run(stranger);
-    let said = format!("{ended:?}");
+    let output = format!("{ended:?}");
     ensure!(
-        ended.is_err() && said.contains("terminating connection"),
-        "{said}"
+        ended.is_err() && output.contains("terminating connection"),
+        "{output}"
     );
-    wait_until("status tells of it", PATIENCE, || {
+    wait_until("status reports the terminated client", PATIENCE, || {
         let screen = cluster.status().map_err(|error| format!("{error:#}"))?;
-        let is_told = screen.contains("under a name that was not theirs");
-        if is_told { Ok(()) } else { Err(screen) }
+        let is_reported = screen.contains("under a member's name and were terminated");
+        if is_reported { Ok(()) } else { Err(screen) }
     })?;
     drill.wait_writing(clock())?;
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
 
-/// X3: a cancelled wait is acknowledged with a warning. Nobody can prevent that; the daemon says so.
+/// A cancelled wait is acknowledged with a warning. That cannot be prevented, so the daemon reports
+/// it.
 #[test]
 fn x3_a_cancelled_wait_is_told() -> Result<()> {
     let mut cluster = Wanted::new("cancelled")
@@ -223,14 +227,14 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
     let config = cluster
         .login()
         .config(&cluster.members[primary].host.address, 5432);
-    let (told, tell) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     cluster.start_task(async move {
         if let Ok((client, notices)) =
             cluster_tests::sql::connect_and_listen(&config, PATIENCE).await
         {
             let answer = client.simple_query("INSERT INTO kept VALUES (1)").await;
             // The test may be over.
-            let _ = told.send((answer.is_ok(), notices.take()));
+            let _ = sender.send((answer.is_ok(), notices.take()));
         }
     });
     let cancel = "SELECT count(pg_cancel_backend(pid))::text FROM pg_stat_activity \
@@ -241,7 +245,7 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
             seen => Err(format!("{seen:?}")),
         }
     })?;
-    let (acknowledged, notices) = tell.recv_timeout(PATIENCE)?;
+    let (acknowledged, notices) = receiver.recv_timeout(PATIENCE)?;
     ensure!(
         acknowledged,
         "PostgreSQL refuses it now: the documentation is out of date"
@@ -260,18 +264,18 @@ fn x3_a_cancelled_wait_is_told() -> Result<()> {
             _ => Err(format!("{line:?}")),
         }
     })?;
-    wait_until("the history tells of it", PATIENCE, || {
+    wait_until("the history records it", PATIENCE, || {
         let history = cluster.ctl(&["history"]);
         match history.map_err(|error| format!("{error:#}"))? {
-            told if told.contains("waits-cancelled") => Ok(()),
+            sender if sender.contains("waits-cancelled") => Ok(()),
             seen => Err(seen),
         }
     })?;
     cluster.finish()
 }
 
-/// X4, X5: what the documentation says of a wait: no timeout ends it, and a session that is terminated
-/// in it leaves a row that is there and was never acknowledged.
+/// As documented: no timeout ends a sync wait, and a session terminated during one leaves a visible
+/// row that was never acknowledged.
 #[test]
 fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Result<()> {
     let mut cluster = Wanted::new("terminated")
@@ -285,13 +289,13 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
     let config = cluster
         .login()
         .config(&cluster.members[primary].host.address, 5432);
-    let (told, tell) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     cluster.start_task(async move {
         if let Ok(client) = cluster_tests::sql::connect(&config, PATIENCE).await {
             // The test may be over.
             let _ = client.simple_query("SET statement_timeout = '300ms'").await;
             let answer = client.simple_query("INSERT INTO kept VALUES (1)").await;
-            let _ = told.send(answer.is_ok());
+            let _ = sender.send(answer.is_ok());
         }
     });
     let waiting = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' \
@@ -310,7 +314,7 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
         &format!("SELECT pg_terminate_backend(pid)::text {waiting}"),
     )?;
     ensure!(
-        !tell.recv_timeout(PATIENCE)?,
+        !receiver.recv_timeout(PATIENCE)?,
         "a terminated wait was acknowledged"
     );
     ensure!(cluster.sql(primary, "SELECT count(*)::text FROM kept")? == ["1"]);
@@ -319,8 +323,8 @@ fn x4_x5_no_timeout_ends_a_wait_and_a_terminated_one_is_not_acknowledged() -> Re
     cluster.finish()
 }
 
-/// CNPG #11114 as it was reported: the receiver of the switchover's target stands still, so the rows that
-/// are acknowledged meanwhile are on the other standby only.
+/// CNPG #11114 as reported: the WAL receiver of the switchover target hangs, so rows acknowledged
+/// meanwhile are only on the other standby.
 #[test]
 fn a_switchover_whose_targets_receiver_stands_still_loses_nothing() -> Result<()> {
     let cluster = Wanted::new("frozen-target").mode("sync").start()?;
@@ -330,23 +334,23 @@ fn a_switchover_whose_targets_receiver_stands_still_loses_nothing() -> Result<()
     let receiver = cluster.members[target].postgres_process("walreceiver")?;
     signal(receiver, Signal::SIGSTOP)?;
     drill.wait_writing(clock())?;
-    // Refused, called off, or done with everything fetched first: what must not be is a loss.
+    // It may be refused, aborted, or completed after fetching all WAL, but nothing may be lost.
     let answer = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
     let _ = signal(receiver, Signal::SIGCONT);
     cluster.wait_healthy(PATIENCE)?;
     let primary = cluster.wait_primary(PATIENCE)?;
     ensure!(
         answer.is_err() || primary == target,
-        "done, it said, and {} is the primary: {answer:?}",
+        "the switchover succeeded, but {} is the primary: {answer:?}",
         cluster.members[primary].name
     );
-    eprintln!("the switchover said {answer:?}");
+    eprintln!("the switchover returned {answer:?}");
     drill.end_complete(&cluster)?;
     cluster.finish()
 }
 
-/// pgconsul #199 as it was reported: the old primary comes back in the middle of the election, and the
-/// startup processes of both standbys stand still, so that their receivers live on.
+/// pgconsul #199 as reported: the old primary returns during the election while both standbys'
+/// startup processes hang, so their WAL receivers keep running.
 #[test]
 fn an_old_primary_that_returns_to_standbys_whose_startup_stands_still_loses_nothing() -> Result<()>
 {
@@ -354,21 +358,22 @@ fn an_old_primary_that_returns_to_standbys_whose_startup_stands_still_loses_noth
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let old = drill.primary;
     let mut stopped = Vec::new();
-    for standby in (0..3).filter(|place| *place != old) {
+    for standby in (0..3).filter(|index| *index != old) {
         let startup = cluster.members[standby].postgres_process("startup")?;
         signal(startup, Signal::SIGSTOP)?;
         stopped.push(startup);
     }
     cluster.members[old].cut(&Cut::Port(GRPC_PORT))?;
-    wait_until("the old primary has given up", PATIENCE, || {
+    wait_until("the old primary has stopped serving", PATIENCE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),
         }
     })?;
     cluster.members[old].heal()?;
-    // It may be taken again, as it has everything; nobody else may be, as long as a receiver lives.
-    stays("nobody else is promoted", 2 * LEASE, || {
+    // The old primary has all rows and may be granted again; no standby may while a WAL receiver
+    // runs.
+    stays("no other member is promoted", 2 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             [one] if one == old => Ok(()),

@@ -1,5 +1,5 @@
-//! Mode `sync`: standbys that confirm and do not replay. What they have counts when the primary is
-//! lost, others fetch it, and whoever is promoted has replayed everything.
+//! Mode `sync` with standbys that acknowledge but do not replay. Their WAL counts in a failover,
+//! others fetch it, and the promoted member replays all of it.
 
 use anyhow::{Result, ensure};
 use cluster_tests::member::signal;
@@ -12,26 +12,26 @@ use std::time::Duration;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
-fn pause(cluster: &Cluster, place: usize) -> Result<()> {
-    cluster.sql(place, "SELECT pg_wal_replay_pause()::text")?;
+fn pause(cluster: &Cluster, index: usize) -> Result<()> {
+    cluster.sql(index, "SELECT pg_wal_replay_pause()::text")?;
     wait_until("replay is paused", PATIENCE, || {
-        match cluster.sql(place, "SELECT pg_get_wal_replay_pause_state()") {
+        match cluster.sql(index, "SELECT pg_get_wal_replay_pause_state()") {
             Ok(state) if state == ["paused"] => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })
 }
 
-/// Whatever held it back: nothing does any more.
-fn go_on(cluster: &Cluster, place: usize) -> Result<()> {
-    cluster.sql(place, "ALTER SYSTEM RESET recovery_min_apply_delay")?;
-    cluster.sql(place, "SELECT pg_reload_conf()::text")?;
-    cluster.sql(place, "SELECT pg_wal_replay_resume()::text")?;
+/// Removes any apply delay and resumes replay.
+fn go_on(cluster: &Cluster, index: usize) -> Result<()> {
+    cluster.sql(index, "ALTER SYSTEM RESET recovery_min_apply_delay")?;
+    cluster.sql(index, "SELECT pg_reload_conf()::text")?;
+    cluster.sql(index, "SELECT pg_wal_replay_resume()::text")?;
     Ok(())
 }
 
-/// One is paused, one is an hour late: nobody else is there, so one of them replays everything and
-/// becomes the primary.
+/// One standby is paused and the other is delayed by an hour. With no alternative, one of them
+/// replays everything and is promoted.
 #[test]
 fn in_sync_a_primary_lost_with_one_standby_paused_and_one_delayed_loses_no_acknowledged_row()
 -> Result<()> {
@@ -42,7 +42,7 @@ fn in_sync_a_primary_lost_with_one_standby_paused_and_one_delayed_loses_no_ackno
     pause(&cluster, paused)?;
     cluster.sql(delayed, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'")?;
     cluster.sql(delayed, "SELECT pg_reload_conf()::text")?;
-    // Rows that nobody but the primary has replayed are confirmed all the same.
+    // Commits are acknowledged although no standby has replayed them.
     drill.wait_writing(clock() + Duration::from_secs(2))?;
     let replayed = "SELECT pg_last_wal_replay_lsn()::text";
     ensure!(cluster.sql(delayed, replayed)? == cluster.sql(delayed, replayed)?);
@@ -59,8 +59,9 @@ fn in_sync_a_primary_lost_with_one_standby_paused_and_one_delayed_loses_no_ackno
     cluster.finish()
 }
 
-/// X1: the only one that confirmed dies with the primary. Back again it shows less than it confirmed, and
-/// less than the other standby has, until it has read its own WAL: here for an hour, because it is late.
+/// The only acknowledging standby crashes with the primary. After its restart it reports less than
+/// it acknowledged, and less than the other standby, until it has read its own WAL. With the apply
+/// delay that would take an hour.
 #[test]
 fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() -> Result<()> {
     let mut cluster = Wanted::new("held-killed").mode("sync").start()?;
@@ -74,7 +75,7 @@ fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() ->
     let receiver = cluster.members[behind].postgres_process("walreceiver")?;
     signal(receiver, Signal::SIGSTOP)?;
     let name = cluster.members[behind].name.clone();
-    cluster.wait_rule(old, "the rule goes on without it", PATIENCE, |rule| {
+    cluster.wait_rule(old, "the standby leaves the sync quorum", PATIENCE, |rule| {
         !rule.members.contains(&name)
     })?;
     drill.wait_writing(clock() + Duration::from_millis(500))?;
@@ -125,8 +126,8 @@ fn a_paused_standby_seals_after_a_transient_wal_read_error() -> Result<()> {
     cluster.finish()
 }
 
-/// Only the paused one has the last rows. The other one fetches them, and the pause stays: an operator
-/// wanted it.
+/// Only the paused standby has the last rows. The other one fetches them, and the operator's pause
+/// is kept.
 #[test]
 fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> Result<()> {
     let mut cluster = Wanted::new("held-source").mode("sync").start()?;
@@ -137,7 +138,7 @@ fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> R
     let receiver = cluster.members[behind].postgres_process("walreceiver")?;
     signal(receiver, Signal::SIGSTOP)?;
     let name = cluster.members[behind].name.clone();
-    cluster.wait_rule(old, "the rule goes on without it", PATIENCE, |rule| {
+    cluster.wait_rule(old, "the standby leaves the sync quorum", PATIENCE, |rule| {
         !rule.members.contains(&name)
     })?;
     drill.wait_writing(clock() + Duration::from_millis(500))?;
@@ -155,7 +156,7 @@ fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> R
     cluster.finish()
 }
 
-/// What somebody deleted is still there, on a standby that nobody waits for and that takes nobody's place.
+/// Deleted rows are still on a delayed standby, which is neither synchronous nor promoted.
 #[test]
 fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promoted() -> Result<()>
 {
@@ -176,7 +177,7 @@ fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promo
         "apply_delay=1h",
         "--yes",
     ])?;
-    wait_until("it is late", PATIENCE, || {
+    wait_until("the delay is applied", PATIENCE, || {
         match cluster.sql(late, "SHOW recovery_min_apply_delay") {
             Ok(delay) if delay == ["1h"] => Ok(()),
             other => Err(format!("{other:?}")),
@@ -190,18 +191,18 @@ fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promo
     has(&cluster, other, "0")?;
     ensure!(
         rows(&cluster, late).is_ok_and(|rows| rows == ["10"]),
-        "it is not late"
+        "the standby is not delayed"
     );
-    let (is_done, said) = refusal(&cluster, &["switchover", "--to", &name, "--yes"])?;
-    ensure!(!is_done && said.contains("late on purpose"), "{said}");
+    let (is_done, output) = refusal(&cluster, &["switchover", "--to", &name, "--yes"])?;
+    ensure!(!is_done && output.contains("is a delayed standby"), "{output}");
     cluster.members[primary].kill_host()?;
     ensure!(
         cluster.wait_other_primary(primary, PATIENCE)? == other,
-        "the late one"
+        "the delayed standby was promoted"
     );
     ensure!(
         rows(&cluster, late).is_ok_and(|rows| rows == ["10"]),
-        "it has hurried"
+        "the delayed standby replayed early"
     );
     cluster.members[primary].start()?;
     cluster.ctl(&[
@@ -230,7 +231,7 @@ fn has(cluster: &Cluster, member: usize, wanted: &str) -> Result<()> {
 }
 
 fn refusal(cluster: &Cluster, words: &[&str]) -> Result<(bool, String)> {
-    let said = cluster.ctl_command(words)?.output()?;
-    let text = String::from_utf8_lossy(&said.stderr).into_owned();
-    Ok((said.status.success(), text))
+    let output = cluster.ctl_command(words)?.output()?;
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    Ok((output.status.success(), text))
 }

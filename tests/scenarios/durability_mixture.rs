@@ -1,5 +1,6 @@
-//! X27: while the rule changes, one walsender works by the new value and counts members by the old one.
-//! PostgreSQL then acknowledges what neither rule allows; the joint rule of both is what counts.
+//! While the sync quorum changes, a walsender can combine the new value with member priorities from
+//! the old one. PostgreSQL then acknowledges what neither quorum allows, so the joint quorum of
+//! both is what counts.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -14,13 +15,13 @@ use crate::drill::{Drill, LEASE};
 use crate::durability_faults::walsender_of;
 use crate::durability_steps::live_rules;
 
-/// Longer than any step of it may take.
+/// Upper bound for each step.
 const SOON: Duration = Duration::from_secs(2);
-/// On a busy machine a step may be too late: so often it is tried.
+/// On a busy machine a step may be too slow, so the sequence is retried.
 const ATTEMPTS: u32 = 5;
 
-/// X27: while k shrinks, one walsender stands still and evaluates nothing; the others mix the old rule
-/// with the new one. The primary is lost in the middle.
+/// While k shrinks, one walsender is stopped and the others mix the old quorum with the new one.
+/// The primary fails in the middle.
 #[test]
 fn x27_a_walsender_frozen_while_k_shrinks_and_the_primary_lost_lose_nothing() -> Result<()> {
     let mut cluster = Wanted::new("mixture")
@@ -32,11 +33,11 @@ fn x27_a_walsender_frozen_while_k_shrinks_and_the_primary_lost_lose_nothing() ->
     let frozen = (old + 1) % 3;
     let sender = walsender_of(&cluster, old, frozen)?;
     let before = cluster.rule_on(old)?;
-    // Its standby stands still as well, so that the rule goes on without it; that it does can be
-    // written down, and not proven: the walsender cannot take it.
+    // Stop its standby too, so that it leaves the quorum. The change can be configured but not
+    // verified, because the stopped walsender cannot load it.
     signal(sender, Signal::SIGSTOP)?;
     cluster.members[frozen].stop_postgres()?;
-    cluster.wait_rule(old, "the rule shrinks", PATIENCE, |rule| {
+    cluster.wait_rule(old, "the sync quorum shrinks", PATIENCE, |rule| {
         rule.text != before.text
     })?;
     let shrunk = clock();
@@ -50,11 +51,11 @@ fn x27_a_walsender_frozen_while_k_shrinks_and_the_primary_lost_lose_nothing() ->
     cluster.finish()
 }
 
-/// One row through a session of its own, which waits; what became of it comes when it comes.
+/// Inserts a row in a separate session. The channel reports whether the commit was acknowledged.
 fn insert_and_wait(cluster: &Cluster, primary: usize, row: u32) -> Receiver<bool> {
     let address = &cluster.members[primary].host.address;
     let config = cluster.login().config(address, 5432);
-    let (told, tell) = channel();
+    let (sender, acknowledged) = channel();
     cluster.start_task(async move {
         if let Ok((client, notices)) =
             cluster_tests::sql::connect_and_listen(&config, PATIENCE).await
@@ -62,14 +63,15 @@ fn insert_and_wait(cluster: &Cluster, primary: usize, row: u32) -> Receiver<bool
             let insert = format!("INSERT INTO kept VALUES ({row})");
             let answer = client.simple_query(&insert).await;
             // The test may be over.
-            let _ = told.send(answer.is_ok() && notices.take().is_empty());
+            let _ = sender.send(answer.is_ok() && notices.take().is_empty());
         }
     });
-    tell
+    acknowledged
 }
 
-/// From 2 of (gone, left) to 1 of (left), with a row that only the primary and `gone` have. Whether it was
-/// acknowledged: all this has to take less than what makes a standby gray.
+/// Goes from 2 of (gone, left) to 1 of (left), with a row that only the primary and `gone` have.
+/// Returns whether the row was acknowledged. All of it must finish before a standby counts as
+/// unresponsive.
 fn is_mixed(
     cluster: &Cluster,
     [old, gone, left]: [usize; 3],
@@ -80,12 +82,12 @@ fn is_mixed(
     let to_left = walsender_of(cluster, old, left)?;
     let receiver = cluster.members[left].postgres_process("walreceiver")?;
     stopped.extend([receiver, to_left, to_gone]);
-    // An answer of `left` that its walsender has not read: to what was sent before that one stood still.
+    // Queue a reply from `left`, to WAL sent earlier, that its stopped walsender has not read.
     signal(receiver, Signal::SIGSTOP)?;
     std::thread::sleep(Duration::from_millis(50));
     signal(to_left, Signal::SIGSTOP)?;
     signal(receiver, Signal::SIGCONT)?;
-    let tell = insert_and_wait(cluster, old, row);
+    let acknowledged = insert_and_wait(cluster, old, row);
     let has_it = format!(
         "SELECT count(*)::text FROM pg_stat_activity, pg_stat_replication AS r \
          WHERE wait_event = 'SyncRep' AND query = 'INSERT INTO kept VALUES ({row})' \
@@ -100,16 +102,16 @@ fn is_mixed(
         },
     )?;
     signal(to_gone, Signal::SIGSTOP)?;
-    // What `left`'s walsender sends when it goes on must not arrive.
+    // What `left`'s walsender sends when it resumes must not arrive.
     let primary = vec![cluster.members[old].host.address.clone()];
     cluster.members[left].cut(&Cut::PeersPort(primary, 5432))?;
     cluster.ctl(&set_nosync(cluster, gone, "nosync=true"))?;
     let name = cluster.members[left].name.clone();
-    cluster.wait_rule(old, "only one is left to confirm", SOON, |rule| {
+    cluster.wait_rule(old, "only one synchronous standby is left", SOON, |rule| {
         rule.is(1, &[name.as_str()])
     })?;
     signal(to_left, Signal::SIGCONT)?;
-    Ok(tell.recv_timeout(SOON)?)
+    Ok(acknowledged.recv_timeout(SOON)?)
 }
 
 fn set_nosync<'a>(cluster: &'a Cluster, member: usize, tag: &'a str) -> [&'a str; 6] {
@@ -117,8 +119,8 @@ fn set_nosync<'a>(cluster: &'a Cluster, member: usize, tag: &'a str) -> [&'a str
     ["settings", "set", tag, "--member", name, "--yes"]
 }
 
-/// The hazard itself, made to happen: `left` alone satisfies the rule before and the rule after, lacks the
-/// row, and must not be enough.
+/// Forces the hazard: `left` satisfies both the old and the new quorum but lacks the row, so it
+/// must not be promoted alone.
 #[test]
 fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Result<()> {
     let mut cluster = Wanted::new("mixture-forced")
@@ -147,7 +149,8 @@ fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Re
         cluster.ctl(&set_nosync(&cluster, all[1], "nosync=false"))?;
     };
     drill.primary = old;
-    // No walsender of `gone` has taken the new rule: it is not active, and the older one counts with it.
+    // No walsender of `gone` has loaded the new quorum, so it is not active and the older one is
+    // still live.
     let live = live_rules(&cluster, gone)?;
     ensure!(live.len() > 1, "{live:?}");
     cluster.members[old].kill_host()?;
@@ -157,8 +160,8 @@ fn x27_a_row_that_only_the_mixture_of_two_rules_acknowledged_is_not_lost() -> Re
             return Ok(false);
         }
         let status = cluster.status().map_err(|error| format!("{error:#}"))?;
-        let is_told = status.contains("missing-members");
-        if is_told { Ok(true) } else { Err(status) }
+        let is_reported = status.contains("missing-members");
+        if is_reported { Ok(true) } else { Err(status) }
     })?;
     ensure!(is_waited_for, "the one that lacks the row was promoted");
     stays(

@@ -1,4 +1,4 @@
-//! A data directory that is put back to an older state under its member.
+//! A member's data directory is rolled back to an older state.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,8 +11,8 @@ use cluster_tests::{PATIENCE, Wanted, stays, wait_until};
 
 use crate::drill::{Drill, LEASE};
 
-/// A14: the directory of a standby is put back to what it was before commits that it confirmed. It is
-/// the only one left of the rule, and its vote would say "I have everything".
+/// A standby's directory is rolled back to before commits that it acknowledged. It is the only
+/// survivor of the sync quorum and would claim to have everything.
 #[test]
 fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
     let mut cluster = Wanted::new("put-back").members(2, 1).mode("sync").start()?;
@@ -35,7 +35,7 @@ fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
     let before = std::fs::read_to_string(&mark).unwrap_or_default();
     drill.wait_writing(clock())?;
     wait_until(
-        "its mark moves on",
+        "its flush mark advances",
         PATIENCE,
         || match std::fs::read_to_string(&mark) {
             Ok(now) if now != before => Ok(()),
@@ -47,17 +47,17 @@ fn a14_a_standby_put_back_to_an_older_state_is_not_promoted() -> Result<()> {
     std::fs::rename(&data, cluster.folder.join("newer"))?;
     copy(&older, &data)?;
     cluster.members[standby].start()?;
-    wait_until("it says what happened", PATIENCE, || {
+    wait_until("the rollback is logged", PATIENCE, || {
         let log = std::fs::read_to_string(cluster.members[standby].log());
         let log = log.map_err(|error| error.to_string())?;
-        let is_told = log.contains("reason=rolled-back");
-        if is_told {
+        let is_logged = log.contains("reason=rolled-back");
+        if is_logged {
             Ok(())
         } else {
             Err(tail(&cluster.members[standby].log(), 20))
         }
     })?;
-    stays("nobody is promoted", 3 * LEASE, || {
+    stays("no member is promoted", 3 * LEASE, || {
         let others = cluster.primaries();
         if others.is_empty() {
             Ok(())

@@ -1,7 +1,7 @@
-//! Mode `sync`: a standby that cannot confirm leaves the rule, by the protocol and fast; it comes back
-//! when it has proven that it streams; with the last one the rule goes down to nobody, and back.
+//! Mode `sync`: a standby that cannot acknowledge quickly leaves the sync quorum, and returns once
+//! it verifiably streams. Without any standby the quorum degrades to empty, and recovers.
 //!
-//! How fast is printed and judged generously: these run on busy machines.
+//! Timings are printed but checked generously, because these tests run on busy machines.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::drill::{Drill, LEASE, LONGEST_OUTAGE, NO_FAILOVER};
 /// report it. Shorter than `wal_sender_timeout`.
 const SLOW: Duration = Duration::from_millis(2500);
 
-/// Waits until the rule is the other standby alone and rows come in; how long nobody could write.
+/// Waits until the other standby is the whole quorum and writes resume. Returns the outage.
 fn goes_on_without(
     cluster: &Cluster,
     drill: &Drill,
@@ -27,7 +27,7 @@ fn goes_on_without(
     let primary = drill.primary;
     let other = 3 - primary - standby;
     let rest = cluster.members[other].name.clone();
-    cluster.wait_rule(primary, "the rule goes on without it", PATIENCE, |rule| {
+    cluster.wait_rule(primary, "the standby leaves the sync quorum", PATIENCE, |rule| {
         rule.is(1, &[rest.as_str()])
     })?;
     drill.wait_writing(clock())?;
@@ -37,8 +37,8 @@ fn goes_on_without(
     Ok(outage)
 }
 
-/// Each commit is confirmed by both standbys: the loss of either stops writes until the rule goes on without it.
-/// It is short of one then, so who is back is let in at once after the proof.
+/// Both standbys acknowledge each commit, so losing either blocks writes until the quorum shrinks.
+/// The quorum is then below k, so a returning standby rejoins right after verification.
 #[test]
 fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failover() -> Result<()> {
     let wanted = Wanted::new("standby-lost").mode("sync").setting("k = 2");
@@ -46,37 +46,37 @@ fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failov
     let drill = Drill::begin_confirmed(&cluster, 2, 2)?;
     let [one, other] = [1, 2].map(|it| (drill.primary + it) % 3);
 
-    let blow = clock();
+    let fault_at = clock();
     cluster.members[one].kill_postmaster()?;
-    // Its daemon starts it again, so the smaller rule may be there for a moment only.
-    drill.wait_writing(blow + Duration::from_millis(200))?;
-    eprintln!("its PostgreSQL killed: {:?}", drill.outage_since(blow));
+    // Its daemon restarts it, so the smaller quorum may exist only briefly.
+    drill.wait_writing(fault_at + Duration::from_millis(200))?;
+    eprintln!("its PostgreSQL killed: {:?}", drill.outage_since(fault_at));
     cluster.wait_settled(2, 2, 2 * PATIENCE)?;
 
-    let blow = clock();
+    let fault_at = clock();
     cluster.members[other].kill_host()?;
-    goes_on_without(&cluster, &drill, other, blow).context("its host lost")?;
+    goes_on_without(&cluster, &drill, other, fault_at).context("its host lost")?;
     cluster.members[other].start()?;
     cluster.wait_settled(2, 2, 2 * PATIENCE)?;
 
-    let blow = clock();
+    let fault_at = clock();
     cluster.isolate(one)?;
-    goes_on_without(&cluster, &drill, one, blow).context("cut off")?;
+    goes_on_without(&cluster, &drill, one, fault_at).context("cut off")?;
     cluster.members[one].heal()?;
     cluster.wait_settled(2, 2, 2 * PATIENCE)?;
 
-    // Its daemon lives, its connection is open, its host is well; it only never answers.
-    let blow = clock();
+    // Its daemon, connection and host are fine, but PostgreSQL never answers.
+    let fault_at = clock();
     cluster.members[other].stop_postgres()?;
-    goes_on_without(&cluster, &drill, other, blow).context("gray")?;
+    goes_on_without(&cluster, &drill, other, fault_at).context("gray")?;
     cluster.members[other].continue_postgres();
     cluster.wait_settled(2, 2, 2 * PATIENCE)?;
 
-    // Nothing but the receiver stands still: the standby's own daemon finds nothing wrong.
+    // Only the WAL receiver hangs, so the standby's own daemon detects nothing.
     let receiver = cluster.members[one].postgres_process("walreceiver")?;
-    let blow = clock();
+    let fault_at = clock();
     signal(receiver, Signal::SIGSTOP)?;
-    goes_on_without(&cluster, &drill, one, blow).context("its receiver frozen")?;
+    goes_on_without(&cluster, &drill, one, fault_at).context("its receiver frozen")?;
     // It may have been ended by its own daemon.
     let _ = signal(receiver, Signal::SIGCONT);
     cluster.wait_settled(2, 2, 2 * PATIENCE)?;
@@ -87,7 +87,7 @@ fn a_standby_that_cannot_confirm_leaves_the_rule_and_comes_back_without_a_failov
     cluster.finish()
 }
 
-/// Its PostgreSQL dies as soon as it needs a new file, and again whenever it is started.
+/// Its PostgreSQL crashes as soon as it needs a new file, and again after every start.
 #[test]
 fn standby_with_a_full_disk_leaves_the_rule_and_comes_back_with_room() -> Result<()> {
     let mut cluster = Wanted::new("standby-full")
@@ -100,8 +100,8 @@ fn standby_with_a_full_disk_leaves_the_rule_and_comes_back_with_room() -> Result
     let rest = cluster.members[3 - primary - standby].name.clone();
     let ballast = cluster.members[standby].fill_disk()?;
     cluster.expect_error("No space left");
-    // Files it has are written to until they are full; each switch takes one.
-    wait_until("the rule goes on without it", PATIENCE, || {
+    // Existing segments can still be filled; each switch uses one up.
+    wait_until("the standby leaves the sync quorum", PATIENCE, || {
         cluster
             .sql(primary, "SELECT pg_switch_wal()::text")
             .map_err(|error| error.to_string())?;
@@ -119,7 +119,8 @@ fn standby_with_a_full_disk_leaves_the_rule_and_comes_back_with_room() -> Result
     cluster.finish()
 }
 
-/// It confirms now and then, and always too late: it leaves, and is not let in between two answers.
+/// The standby acknowledges occasionally but always late. It leaves the quorum and does not rejoin
+/// between two replies.
 #[test]
 fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<()> {
     let cluster = Wanted::new("standby-slow").mode("sync").start()?;
@@ -127,30 +128,30 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
     let (primary, standby) = (drill.primary, (drill.primary + 1) % 3);
     let name = cluster.members[standby].name.clone();
     let crawl = || -> Result<bool, String> {
-        let told = |error: anyhow::Error| error.to_string();
-        // Another process by now, when its daemon has ended the one that stood still.
+        let to_text = |error: anyhow::Error| error.to_string();
+        // The PID changes if the daemon has killed the stopped receiver.
         if let Ok(receiver) = cluster.members[standby].postgres_process("walreceiver") {
             let _ = signal(receiver, Signal::SIGSTOP);
             std::thread::sleep(SLOW);
             let _ = signal(receiver, Signal::SIGCONT);
         }
-        let rule = cluster.rule_on(primary).map_err(told)?;
+        let rule = cluster.rule_on(primary).map_err(to_text)?;
         Ok(rule.confirmations == 1 && !rule.members.contains(&name))
     };
-    let blow = clock();
-    wait_until("it left", PATIENCE, || match crawl()? {
+    let fault_at = clock();
+    wait_until("the standby leaves the sync quorum", PATIENCE, || match crawl()? {
         true => Ok(()),
-        false => Err("it is in the rule".to_owned()),
+        false => Err("it is in the sync quorum".to_owned()),
     })?;
     stays(
-        "it is not let in",
+        "it does not rejoin",
         Duration::from_secs(15),
         || match crawl()? {
             true => Ok(()),
-            false => Err("it is in the rule".to_owned()),
+            false => Err("it is in the sync quorum".to_owned()),
         },
     )?;
-    let outage = drill.outage_since(blow);
+    let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
     cluster.wait_settled(1, 2, 2 * PATIENCE)?;
     let (history, _) = drill.end_complete(&cluster)?;
@@ -158,19 +159,20 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
     cluster.finish()
 }
 
-/// Where it is not needed: commits never wait, and it must stream for half a minute first.
+/// When the standby is not needed, commits never wait, and it must stream for 30 seconds before it
+/// rejoins.
 #[test]
 fn gray_standby_that_is_not_needed_comes_back_only_after_half_a_minute() -> Result<()> {
     let cluster = Wanted::new("standby-not-needed").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let (primary, standby) = (drill.primary, (drill.primary + 1) % 3);
     let name = cluster.members[standby].name.clone();
-    let blow = clock();
+    let fault_at = clock();
     cluster.members[standby].stop_postgres()?;
-    cluster.wait_rule(primary, "it left", PATIENCE, |rule| {
+    cluster.wait_rule(primary, "the standby leaves the sync quorum", PATIENCE, |rule| {
         rule.confirmations == 1 && !rule.members.contains(&name)
     })?;
-    let outage = drill.outage_since(blow);
+    let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
     cluster.members[standby].continue_postgres();
     stays(
@@ -196,19 +198,19 @@ fn the_last_standby_lost_commits_go_on_and_wait_for_it_again_when_it_is_back() -
         .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
-    let blow = clock();
+    let fault_at = clock();
     cluster.members[standby].kill_host()?;
-    cluster.wait_rule(primary, "nobody is waited for", PATIENCE, |rule| {
+    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
         rule.is_degraded()
     })?;
     drill.wait_writing(clock())?;
     eprintln!(
         "writes waited {:?} for the last standby",
-        drill.outage_since(blow)
+        drill.outage_since(fault_at)
     );
     cluster.members[standby].start()?;
     cluster.wait_settled(1, 1, 2 * PATIENCE)?;
-    // What was acknowledged while nobody confirmed is carried forward: the primary may be lost now.
+    // Rows acknowledged without a standby have been replicated, so the primary may fail now.
     cluster.members[primary].kill_host()?;
     drill.wait_takeover(&cluster)?;
     cluster.members[primary].start()?;
@@ -222,7 +224,7 @@ fn the_last_standby_lost_commits_go_on_and_wait_for_it_again_when_it_is_back() -
     cluster.finish()
 }
 
-/// Acknowledged by the primary alone: without it nobody knows what was promised.
+/// Rows acknowledged by the primary alone may exist nowhere else.
 #[test]
 fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> Result<()> {
     let mut cluster = Wanted::new("degraded-lost")
@@ -231,15 +233,15 @@ fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> R
         .start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
     let (primary, standby) = (drill.primary, 1 - drill.primary);
-    // Its PostgreSQL stands still, so that both hosts go on voting.
+    // Stop only its PostgreSQL, so that both hosts keep voting.
     cluster.members[standby].stop_postgres()?;
-    cluster.wait_rule(primary, "nobody is waited for", PATIENCE, |rule| {
+    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
         rule.is_degraded()
     })?;
     drill.wait_writing(clock())?;
     cluster.members[primary].kill_host()?;
     cluster.members[standby].continue_postgres();
-    stays("nobody is promoted", 4 * LEASE, || {
+    stays("no member is promoted", 4 * LEASE, || {
         match cluster.primaries()[..] {
             [] => Ok(()),
             [one] if one == primary => Ok(()),
@@ -254,8 +256,8 @@ fn while_nobody_confirms_a_lost_primary_is_waited_for_and_nothing_is_lost() -> R
     cluster.finish()
 }
 
-/// The leader hears the standbys well: the primary's own network is at fault. It must not help itself
-/// by waiting for nobody.
+/// The leader reaches the standbys, so the primary's network is at fault. The primary must not
+/// degrade to asynchronous commits.
 #[test]
 fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> Result<()> {
     let cluster = Wanted::new("cut-from-standbys").mode("sync").start()?;
@@ -273,7 +275,7 @@ fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> R
             _ => Err(cluster.seen()),
         }
     })?;
-    ensure!(new.is_ok(), "the primary helped itself: {new:?}");
+    ensure!(new.is_ok(), "the primary degraded its sync quorum: {new:?}");
     drill.wait_takeover(&cluster)?;
     cluster.members[old].heal()?;
     cluster.wait_healthy(PATIENCE)?;
@@ -282,8 +284,8 @@ fn primary_cut_from_its_standbys_only_is_replaced_and_nothing_is_degraded() -> R
     cluster.finish()
 }
 
-/// CNPG #8790: two members, a standby that comes and goes; each time it is back in the rule the
-/// primary is lost in that very moment.
+/// CNPG #8790: two members with a flapping standby. The primary fails each time the standby rejoins
+/// the quorum.
 #[test]
 fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result<()> {
     let mut cluster = Wanted::new("flapping").members(2, 1).mode("sync").start()?;
@@ -291,7 +293,7 @@ fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result
         let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
         let (primary, standby) = (drill.primary, 1 - drill.primary);
         cluster.members[standby].cut(&Cut::Peers(cluster.peers_of(standby)))?;
-        cluster.wait_rule(primary, "nobody is waited for", PATIENCE, |rule| {
+        cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
             rule.is_degraded()
         })?;
         drill.wait_writing(clock() + Duration::from_millis(300))?;
@@ -301,7 +303,8 @@ fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result
             rule.members.contains(&name)
         })?;
         cluster.members[primary].kill_host()?;
-        // Promoted if the change was complete, waiting for the primary if it was not: both are right.
+        // Both outcomes are correct: a promotion if the change was complete, otherwise waiting for
+        // the primary.
         std::thread::sleep(2 * LEASE);
         cluster.members[primary].start()?;
         cluster.wait_healthy(PATIENCE)?;
@@ -310,8 +313,8 @@ fn standby_that_flaps_and_a_primary_lost_at_each_return_lose_nothing() -> Result
     cluster.finish()
 }
 
-/// X22: a standby tells its position on its own only now and then, so on an idle primary a change of
-/// the rule would wait for somebody to write. The daemon writes a little itself.
+/// A standby reports its position unprompted only occasionally, so on an idle primary a quorum
+/// change would wait for a client write. The daemon therefore writes some WAL itself.
 #[test]
 fn x22_on_an_idle_cluster_the_rule_goes_down_and_up_again_without_a_write_of_anybody() -> Result<()>
 {
@@ -323,7 +326,7 @@ fn x22_on_an_idle_cluster_the_rule_goes_down_and_up_again_without_a_write_of_any
     let standby = 1 - primary;
     let began = clock();
     cluster.members[standby].kill_host()?;
-    cluster.wait_rule(primary, "nobody is waited for", PATIENCE, |rule| {
+    cluster.wait_rule(primary, "the sync quorum is empty", PATIENCE, |rule| {
         rule.is_degraded()
     })?;
     eprintln!("down after {:?}", clock() - began);
@@ -342,7 +345,7 @@ fn x22_on_an_idle_cluster_the_rule_goes_down_and_up_again_without_a_write_of_any
     cluster.finish()
 }
 
-/// Each change goes the same way as a loss does, under writers.
+/// Settings changes use the same protocol as the loss of a standby, here under write load.
 #[test]
 fn settings_say_on_a_running_cluster_who_confirms() -> Result<()> {
     let cluster = Wanted::new("who-confirms").mode("sync").start()?;

@@ -1,8 +1,8 @@
-//! A change of the rule has steps, and a daemon may die between any two of them: the change ends all the
-//! same, or a newer one in its place, and nothing that was acknowledged on the way is lost.
+//! A daemon may die between any two steps of a sync quorum change. The change still completes or is
+//! superseded, and no acknowledged row is lost.
 //!
-//! Each round holds one change up at one step, kills one daemon there, lets all go on, and then takes the
-//! primary's host away: what was acknowledged under whichever rule has to be on its successor.
+//! Each round holds one change at one step, kills one daemon, lets the change continue, and then
+//! kills the primary's host. The new primary must have every row acknowledged under any quorum.
 
 use std::time::Duration;
 
@@ -16,39 +16,40 @@ use serde_json::Value;
 use crate::drill::Drill;
 use crate::durability_faults::walsender_of;
 
-/// A step that is reached at all is reached soon: later something else has changed the rule.
+/// A step is reached quickly or not at all; after that, something else has changed the quorum.
 const SOON: Duration = Duration::from_secs(5);
 
-/// The step at which the change is held up.
+/// The step at which the change is held.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// In Raft, and nobody has set it.
+    /// Committed in Raft, but not configured in PostgreSQL.
     Proposed,
-    /// Set, and not proven: a walsender stands still.
+    /// Configured but not verified, because a walsender is stopped.
     Set,
-    /// Proven, and not confirmed: one that has to flush X is cut off from the primary's PostgreSQL.
+    /// Verified but not active: a standby that must flush the barrier LSN is cut off from the
+    /// primary.
     Proven,
     /// Just activated.
     Active,
 }
 
-/// Whose daemon is killed there.
+/// The member whose daemon is killed.
 #[derive(Clone, Copy, Debug)]
 enum Victim {
     Primary,
     RaftLeader,
 }
 
-/// The change: how many confirm, before and after.
+/// The value of k before and after the change.
 const UP: (u32, u32) = (1, 2);
 const DOWN: (u32, u32) = (2, 1);
 
-/// `durability` of `/cluster`, as one member has it.
+/// The `durability` object of one member's `/cluster`.
 fn durability(cluster: &Cluster, member: usize) -> Result<Value> {
     Ok(cluster.get(member, "/cluster")?.json()["durability"].clone())
 }
 
-/// Ids of the live rules, as one member has applied them: several while a change is under way.
+/// IDs of the live sync quorums on one member. There are several during a change.
 pub fn live_rules(cluster: &Cluster, member: usize) -> Result<Vec<u64>> {
     let durability = durability(cluster, member)?;
     let ids = durability["live_rules"].as_array();
@@ -58,49 +59,49 @@ pub fn live_rules(cluster: &Cluster, member: usize) -> Result<Vec<u64>> {
 
 fn wait_raft_leader(cluster: &Cluster, primary: usize) -> Result<usize> {
     wait_until("a Raft leader that is not the primary", PATIENCE, || {
-        let told = cluster.ctl(&["status", "-o", "json"]);
-        let told = told.map_err(|error| format!("{error:#}"))?;
-        let status: Value = serde_json::from_str(&told).map_err(|error| error.to_string())?;
+        let output = cluster.ctl(&["status", "-o", "json"]);
+        let output = output.map_err(|error| format!("{error:#}"))?;
+        let status: Value = serde_json::from_str(&output).map_err(|error| error.to_string())?;
         let leader = &status["raft_leader"];
-        let is_it = |member: &Member| leader == member.name.as_str();
-        match cluster.members.iter().position(is_it) {
-            Some(place) if place != primary => Ok(place),
+        let is_leader = |member: &Member| leader == member.name.as_str();
+        match cluster.members.iter().position(is_leader) {
+            Some(index) if index != primary => Ok(index),
             _ => Err(format!("{leader}")),
         }
     })
 }
 
-/// The settings, without asking the primary, whose daemon may stand still.
+/// Changes k without contacting the primary, whose daemon may be stopped.
 fn set_k(cluster: &Cluster, primary: usize, k: u32) -> Result<()> {
     let others = cluster.members.iter().enumerate();
-    let others = others.filter(|(place, _)| *place != primary);
+    let others = others.filter(|(index, _)| *index != primary);
     let endpoints: Vec<String> = others.map(|(_, member)| member.grpc()).collect();
     let mut command = cluster.ctl_command(&["settings", "set", &format!("k={k}"), "--yes"])?;
     command.env("CLUSTERCTL_ENDPOINTS", endpoints.join(","));
     cluster_tests::host::Host::run(command).map(drop)
 }
 
-/// One change, one crash.
+/// One change with one crash.
 struct Round<'a> {
     cluster: &'a mut Cluster,
     primary: usize,
-    /// The third one: neither primary nor Raft leader.
+    /// The member that is neither primary nor Raft leader.
     third: usize,
     victim: usize,
     k: u32,
-    /// The rules that were live before.
+    /// The quorums that were live before the change.
     rules: Vec<u64>,
 }
 
 impl Round<'_> {
-    /// Holds the change up at this step, kills, lets go. Fails when the step had passed before the crash, as it
-    /// may on a busy machine.
+    /// Holds the change at this step, kills the victim, and releases the change. Fails if the step
+    /// had already passed, which can happen on a busy machine.
     fn crash_at(&mut self, step: Step) -> Result<()> {
         let before = self.cluster.rule_on(self.primary)?.text;
         match step {
             Step::Proposed => {
                 self.cluster.members[self.primary].stop_daemon()?;
-                let done = self.crash_when("it is written down, and not set", |round, _| {
+                let done = self.crash_when("the quorum is proposed but not set", |round, _| {
                     let rule = round.cluster.rule_on(round.primary);
                     rule.is_ok_and(|rule| rule.text == before)
                 });
@@ -111,7 +112,7 @@ impl Round<'_> {
             Step::Set => {
                 let sender = walsender_of(self.cluster, self.primary, self.third)?;
                 signal(sender, Signal::SIGSTOP)?;
-                let done = self.crash_when("it is set, and not active", |round, _| {
+                let done = self.crash_when("the quorum is set but not active", |round, _| {
                     let rule = round.cluster.rule_on(round.primary);
                     rule.is_ok_and(|rule| rule.text != before)
                 });
@@ -122,7 +123,7 @@ impl Round<'_> {
             Step::Proven => {
                 let primary = self.cluster.members[self.primary].host.address.clone();
                 self.cluster.members[self.third].cut(&Cut::PeersPort(vec![primary], 5432))?;
-                let done = self.crash_when("it is proven, and not active", |round, durability| {
+                let done = self.crash_when("the quorum is verified but not active", |round, durability| {
                     durability["k"] == round.k
                 });
                 self.cluster.members[self.third].heal()?;
@@ -142,10 +143,11 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// The change, the crash when it is so far, and a look whether that was in time.
-    fn crash_when(&mut self, what: &str, is_it: impl Fn(&Self, &Value) -> bool) -> Result<()> {
+    /// Starts the change, kills the victim once `has_reached` holds, and checks that the kill was
+    /// in time.
+    fn crash_when(&mut self, what: &str, has_reached: impl Fn(&Self, &Value) -> bool) -> Result<()> {
         self.change()?;
-        self.wait_open(what, |durability| is_it(self, durability))?;
+        self.wait_open(what, |durability| has_reached(self, durability))?;
         self.kill()?;
         self.wait_open("it was not activated meanwhile", |_| true)
     }
@@ -158,13 +160,13 @@ impl Round<'_> {
         self.cluster.members[self.victim].kill_daemon()
     }
 
-    /// The change is under way, as the third member has it, and all is as wanted: the rule that was live
-    /// before is so still, and no longer alone.
+    /// Waits until the third member sees the change in progress (the previous quorum is still live,
+    /// next to a newer one) and `is_wanted` holds.
     fn wait_open(&self, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<()> {
         wait_until(what, SOON, || {
-            let told = |error| format!("{error:#}");
-            let now = live_rules(self.cluster, self.third).map_err(told)?;
-            let seen = durability(self.cluster, self.third).map_err(told)?;
+            let to_text = |error| format!("{error:#}");
+            let now = live_rules(self.cluster, self.third).map_err(to_text)?;
+            let seen = durability(self.cluster, self.third).map_err(to_text)?;
             let is_open = now.len() > 1 && now.starts_with(&self.rules);
             match is_open && is_wanted(&seen) {
                 true => Ok(()),
@@ -174,10 +176,10 @@ impl Round<'_> {
     }
 }
 
-/// A step may pass before the crash: so often it is tried.
+/// A step may pass before the crash, so it is retried.
 const TRIES: u32 = 5;
 
-/// One daemon killed at this step of the change; who was primary.
+/// Kills one daemon at this step of the change. Returns the primary.
 fn crash_in_time(
     cluster: &mut Cluster,
     step: Step,
@@ -212,7 +214,7 @@ fn crash_in_time(
     bail!("{step:?} was missed {TRIES} times, to k = {to}")
 }
 
-/// Every round's crash, then the primary's host lost; at the end nothing is missing anywhere.
+/// Runs each round's crash followed by a failover, then checks that no member lacks a row.
 fn each_loses_nothing(name: &str, rounds: [(Step, Victim); 4]) -> Result<()> {
     let mut cluster = Wanted::new(name).mode("sync").start()?;
     let mut drill = Drill::begin_confirmed(&cluster, 1, 2)?;

@@ -1,5 +1,5 @@
-//! Mode `strict`: below `k_min` writes wait, nothing is given up, and what waits is not shown to
-//! anybody as written.
+//! Mode `strict`: below `k_min` writes wait, the quorum never degrades, and waiting rows are not
+//! visible.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use cluster_tests::{Cluster, PATIENCE, Wanted, stays, wait_until};
 
 use crate::drill::{Drill, LEASE};
 
-/// Two members and a witness; the standby is all there is.
+/// Two databases and a witness, so there is only one standby.
 fn pair(name: &str) -> Result<(Cluster, Drill, usize)> {
     let cluster = Wanted::new(name).members(2, 1).mode("strict").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 1)?;
@@ -17,9 +17,9 @@ fn pair(name: &str) -> Result<(Cluster, Drill, usize)> {
     Ok((cluster, drill, standby))
 }
 
-/// Fails as soon as the primary waits for nobody, or a row is acknowledged.
+/// Fails if the sync quorum degrades or a row is acknowledged.
 fn writes_wait(cluster: &Cluster, drill: &Drill, time: Duration) -> Result<()> {
-    // A row whose confirmation was on its way may still come in.
+    // An acknowledgement that was in flight may still arrive.
     let mut last = drill.count();
     wait_until("no row any more", PATIENCE, || {
         std::thread::sleep(Duration::from_millis(300));
@@ -47,7 +47,7 @@ fn without_its_standby_a_strict_primary_lets_writes_wait_and_goes_on_with_it() -
     cluster.members[standby].kill_host()?;
     writes_wait(&cluster, &drill, 3 * LEASE)?;
     let status = cluster.status()?;
-    ensure!(status.contains("WRITES WAIT"), "{status}");
+    ensure!(status.contains("WRITES ARE BLOCKED"), "{status}");
     cluster.members[standby].start()?;
     drill.wait_writing(clock())?;
     let (history, _) = drill.end_complete(&cluster)?;
@@ -55,7 +55,7 @@ fn without_its_standby_a_strict_primary_lets_writes_wait_and_goes_on_with_it() -
     cluster.finish()
 }
 
-/// Only reads are answered: the primary is healthy and stays the primary.
+/// The primary answers only reads, but is healthy and remains primary.
 #[test]
 fn with_two_required_one_standby_is_not_enough() -> Result<()> {
     let mut cluster = Wanted::new("strict-two")
@@ -78,12 +78,12 @@ fn with_two_required_one_standby_is_not_enough() -> Result<()> {
 fn a_strict_primary_lost_while_writes_wait_is_replaced_and_nothing_is_lost() -> Result<()> {
     let (mut cluster, drill, standby) = pair("strict-lost")?;
     let primary = drill.primary;
-    // Its PostgreSQL stands still, so that its host goes on voting.
+    // Stop only its PostgreSQL, so that its host keeps voting.
     cluster.members[standby].stop_postgres()?;
     writes_wait(&cluster, &drill, LEASE)?;
     cluster.members[primary].kill_host()?;
     cluster.members[standby].continue_postgres();
-    // It has everything that was acknowledged: it may be promoted, but not open to writes alone.
+    // It has every acknowledged row, so it may be promoted, but must not accept writes alone.
     wait_until("the standby is granted", PATIENCE, || {
         let ask = "SELECT pg_is_in_recovery()::text";
         let seen = cluster.status().unwrap_or_default();
@@ -98,8 +98,8 @@ fn a_strict_primary_lost_while_writes_wait_is_replaced_and_nothing_is_lost() -> 
     cluster.finish()
 }
 
-/// stolon #514, X6: after a crash everything the server had flushed is visible, also what no standby
-/// confirmed. Nobody may see it before it is on one.
+/// stolon #514: after a crash everything flushed is visible, including commits that no standby
+/// acknowledged. No client may see those before a standby has them.
 #[test]
 fn x6_a_row_that_waited_when_the_server_crashed_is_shown_to_nobody_before_a_standby_has_it()
 -> Result<()> {
@@ -130,7 +130,7 @@ fn x6_a_row_that_waited_when_the_server_crashed_is_shown_to_nobody_before_a_stan
         "it is visible while it waits"
     );
     cluster.members[primary].kill_postmaster()?;
-    stays("nobody sees it", 3 * LEASE, || {
+    stays("the row is not visible", 3 * LEASE, || {
         match cluster.sql(primary, "SELECT count(*)::text FROM seen") {
             Ok(found) if found == ["1"] => Err(format!("{found:?}")),
             _ => Ok(()),

@@ -1,5 +1,4 @@
-//! What the cluster tells of itself: events that nobody misses or sees twice, why a member is what it is,
-//! and one file with everything but secrets.
+//! Diagnostics: events without gaps or duplicates, `explain`, and support bundles without secrets.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -19,11 +18,11 @@ struct Follower {
 }
 
 impl Follower {
-    /// Asks the members in this order.
+    /// Uses the members as endpoints in this order.
     fn start(cluster: &Cluster, order: &[usize]) -> Result<Self> {
         let mut command = cluster.ctl_command(&["events", "--follow", "-n", "0", "-o", "json"])?;
-        let places: Vec<String> = order.iter().map(|it| cluster.members[*it].grpc()).collect();
-        command.env("CLUSTERCTL_ENDPOINTS", places.join(","));
+        let endpoints: Vec<String> = order.iter().map(|it| cluster.members[*it].grpc()).collect();
+        command.env("CLUSTERCTL_ENDPOINTS", endpoints.join(","));
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.stderr(Stdio::null()).spawn()?;
         let output = child.stdout.take().context("its output is a pipe")?;
@@ -45,7 +44,7 @@ impl Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        // Ended with the cluster in any case.
+        // It ends with the cluster anyway.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -58,7 +57,7 @@ fn indexes(events: &[Value]) -> Vec<u64> {
         .collect()
 }
 
-/// The events so far, if the cluster was paused; who confirms commits may change after that.
+/// The events up to the pause, if there was one. The sync quorum may change after it.
 fn up_to_pause(mut events: Vec<Value>) -> Option<Vec<Value>> {
     let end = events.iter().position(|it| it["what"] == "paused")?;
     events.truncate(end + 1);
@@ -70,7 +69,7 @@ fn events_are_followed_over_a_lost_member_without_gap_or_twin() -> Result<()> {
     let mut cluster = Wanted::new("events").start()?;
     let primary = cluster.wait_healthy(PATIENCE)?;
     let others: Vec<usize> = (0..3).filter(|it| *it != primary).collect();
-    // One follows the primary until that is lost, the other a member that stays.
+    // One follows the primary until it fails, the other a member that stays up.
     let moved = Follower::start(&cluster, &[primary, others[0], others[1]])?;
     let stayed = Follower::start(&cluster, &[others[0]])?;
     wait_until("both have begun", PATIENCE, || {
@@ -95,14 +94,14 @@ fn events_are_followed_over_a_lost_member_without_gap_or_twin() -> Result<()> {
     let wanted = indexes(&history);
     ensure!(
         wanted.windows(2).all(|it| it[0] < it[1]),
-        "one event an entry: {wanted:?}"
+        "expected one event per entry: {wanted:?}"
     );
     for follower in [&moved, &stayed] {
         let seen = indexes(&up_to_pause(follower.events()).context("seen above")?);
         ensure!(seen == wanted, "{seen:?} instead of {wanted:?}");
     }
-    let told = up_to_pause(moved.events()).context("seen above")?;
-    let last = told.last().context("there are some")?;
+    let events = up_to_pause(moved.events()).context("seen above")?;
+    let last = events.last().context("there are some")?;
     ensure!(
         last["who"]
             .as_str()
@@ -117,34 +116,34 @@ fn events_are_followed_over_a_lost_member_without_gap_or_twin() -> Result<()> {
 fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
     let mut cluster = Wanted::new("explain").start()?;
     let primary = cluster.wait_healthy(PATIENCE)?;
-    let place = (primary + 1) % 3;
-    let standby = cluster.members[place].name.clone();
+    let index = (primary + 1) % 3;
+    let standby = cluster.members[index].name.clone();
     let primary_name = cluster.members[primary].name.clone();
-    let says = |cluster: &Cluster, member: &str, wanted: &[&str]| {
+    let wait_explained = |cluster: &Cluster, member: &str, wanted: &[&str]| {
         wait_until(&format!("{member}: {wanted:?}"), PATIENCE, || {
-            let said = cluster
+            let output = cluster
                 .ctl(&["explain", member])
                 .map_err(|it| format!("{it:#}"))?;
-            match wanted.iter().all(|it| said.contains(it)) {
+            match wanted.iter().all(|it| output.contains(it)) {
                 true => Ok(()),
-                false => Err(said),
+                false => Err(output),
             }
         })
     };
-    says(&cluster, &primary_name, &["is the primary of epoch"])?;
-    says(
+    wait_explained(&cluster, &primary_name, &["is the primary of epoch"])?;
+    wait_explained(
         &cluster,
         &standby,
-        &["could be promoted", "(candidate)", "(confirms)"],
+        &["failover candidate", "(candidate)", "(confirms)"],
     )?;
     let unknown = cluster.ctl(&["explain", "m9"]);
-    let why = unknown
+    let message = unknown
         .err()
         .map(|it| format!("{it:#}"))
         .unwrap_or_default();
     ensure!(
-        why.contains("there is no member m9 (there are: m1, m2, m3)"),
-        "{why}"
+        message.contains("member m9 does not exist (members: m1, m2, m3)"),
+        "{message}"
     );
     let set = [
         "settings",
@@ -155,23 +154,23 @@ fn a_member_explains_why_it_is_not_promotable_and_not_in_sync() -> Result<()> {
         "--yes",
     ];
     cluster.ctl(&set)?;
-    says(
+    wait_explained(
         &cluster,
         &standby,
-        &["does not confirm commits: ", "nosync"],
+        &["is not a synchronous standby: ", "nosync"],
     )?;
-    cluster.members[place].kill_host()?;
-    says(
+    cluster.members[index].kill_host()?;
+    wait_explained(
         &cluster,
         &standby,
-        &["(not-heard)", "could not be promoted: is not heard"],
+        &["(not-heard)", "is not a failover candidate: is unreachable"],
     )?;
-    cluster.members[place].start()?;
+    cluster.members[index].start()?;
     cluster.wait_healthy(PATIENCE)?;
     cluster.finish()
 }
 
-/// Everything in a bundle, as one text.
+/// The file names and contents of a bundle, as one string.
 fn unpacked(file: &Path, into: &Path) -> Result<String> {
     std::fs::create_dir(into)?;
     let mut tar = Command::new("tar");
@@ -194,7 +193,7 @@ fn a_bundle_holds_every_member_that_answers_and_no_secret() -> Result<()> {
     let primary = cluster.wait_healthy(PATIENCE)?;
     let lost = (primary + 1) % 3;
     let lost_name = cluster.members[lost].name.clone();
-    // A secret that an operator types by mistake is in the history, and in the logs of all.
+    // A secret that an operator types by mistake ends up in the history and in every member's log.
     let slip = format!("the password is {PASSWORD}, the token {TOKEN}");
     cluster.ctl(&["pause", "--yes", "--reason", &slip])?;
     cluster.ctl(&["resume"])?;
@@ -219,12 +218,12 @@ fn a_bundle_holds_every_member_that_answers_and_no_secret() -> Result<()> {
         }
     }
     ensure!(
-        text.contains(&format!("{lost_name} did not answer")),
-        "it is not named"
+        text.contains(&format!("{lost_name} did not respond")),
+        "the lost member is not named"
     );
     ensure!(
         !text.contains(&format!("members/{lost_name}/")),
-        "it is not there"
+        "the lost member has files in the bundle"
     );
     for wanted in [
         "Database system identifier",
@@ -237,8 +236,8 @@ fn a_bundle_holds_every_member_that_answers_and_no_secret() -> Result<()> {
         ensure!(!text.contains(secret), "`{secret}` is in it");
     }
     let again = cluster.ctl(&["bundle", &path]);
-    let why = again.err().map(|it| format!("{it:#}")).unwrap_or_default();
-    ensure!(why.contains("exists already"), "{why}");
+    let message = again.err().map(|it| format!("{it:#}")).unwrap_or_default();
+    ensure!(message.contains("already exists"), "{message}");
     cluster.members[lost].start()?;
     cluster.wait_healthy(PATIENCE)?;
     cluster.finish()

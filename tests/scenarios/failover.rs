@@ -1,4 +1,4 @@
-//! A lost primary is replaced; what is not the primary may be lost without a trace.
+//! A failed primary is replaced; the failure of any other member does not affect clients.
 
 use std::time::Duration;
 
@@ -32,9 +32,9 @@ fn primary_host_killed_standby_takes_over_and_it_rejoins_and_so_the_second_time(
 fn postmaster_killed_writes_go_on_soon() -> Result<()> {
     let cluster = Wanted::new("postmaster-killed").start()?;
     let drill = Drill::begin(&cluster)?;
-    let blow = clock();
+    let fault_at = clock();
     cluster.members[drill.primary].kill_postmaster()?;
-    drill.wait_writing(blow + Duration::from_millis(300))?;
+    drill.wait_writing(fault_at + Duration::from_millis(300))?;
     cluster.wait_healthy(PATIENCE)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
@@ -70,8 +70,8 @@ fn any_member_but_the_primary_killed_disturbs_nobody() -> Result<()> {
     let mut cluster = Wanted::new("others-killed").start()?;
     let drill = Drill::begin(&cluster)?;
     let primary = drill.primary;
-    // One of the two leads the Raft group, or both follow the primary: each case in turn.
-    for other in (0..3).filter(|place| *place != primary) {
+    // Kill each in turn, because either may be the Raft leader.
+    for other in (0..3).filter(|index| *index != primary) {
         cluster.members[other].kill_host()?;
         let after = clock() + Duration::from_secs(4);
         drill.wait_writing(after)?;
@@ -98,17 +98,17 @@ fn primary_with_a_full_disk_is_replaced_and_comes_back_with_room() -> Result<()>
     cluster.finish()
 }
 
-/// Its daemon and its host are well, and every process of its PostgreSQL stands still: the limit on its
-/// last commit counts from then on.
+/// The daemon and host are fine, but every PostgreSQL process hangs. The probe limit counts from
+/// the last commit.
 #[test]
 fn a_primary_whose_postgres_stands_still_is_replaced_after_the_probe_limit() -> Result<()> {
     let cluster = Wanted::new("stands-still").mode("sync").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let old = drill.primary;
-    let blow = clock();
+    let fault_at = clock();
     cluster.members[old].stop_postgres()?;
     drill.wait_takeover(&cluster)?;
-    eprintln!("nobody could write for {:?}", drill.outage_since(blow));
+    eprintln!("write outage: {:?}", drill.outage_since(fault_at));
     let history = cluster.ctl(&["history", "-o", "json"])?;
     ensure!(
         history.contains("a local commit does not work"),

@@ -1,5 +1,5 @@
-//! A primary that lost its right to write, and does not know it: it never acknowledges next to its
-//! successor. [`Drill::end`] is what checks that, in every test here.
+//! A primary that has lost its grant without knowing it never acknowledges writes alongside its
+//! successor. [`Drill::end`] checks this in every test here.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -11,14 +11,14 @@ use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
 use crate::drill::{Drill, LEASE, LONGEST_OUTAGE};
 
-/// Something done to a member.
+/// An action on a member.
 type Step = fn(&mut Cluster, usize) -> Result<()>;
 
-/// Breaks the primary, waits for its successor, repairs, and checks. In mode `async`: in the others an old
-/// primary that goes on acknowledges nothing, whether its guard works or not.
-fn replaced(cluster: &mut Cluster, blow: Step, repair: Step) -> Result<()> {
+/// Breaks the primary, waits for the failover, repairs and checks. Use mode `async`: in other modes
+/// an old primary acknowledges nothing even if its guard fails.
+fn replaced(cluster: &mut Cluster, inject: Step, repair: Step) -> Result<()> {
     let drill = Drill::begin(cluster)?;
-    blow(cluster, drill.primary)?;
+    inject(cluster, drill.primary)?;
     drill.wait_takeover(cluster)?;
     repair(cluster, drill.primary)?;
     cluster.wait_healthy(PATIENCE)?;
@@ -42,11 +42,11 @@ fn daemon_stopped_for_long_guard_ends_the_reign() -> Result<()> {
 fn guard_killed_postgres_dies_with_it() -> Result<()> {
     let mut cluster = Wanted::new("guard-killed").start()?;
     let drill = Drill::begin(&cluster)?;
-    let blow = cluster_tests::writer::clock();
-    cluster.expect_error("the guard is gone");
+    let fault_at = cluster_tests::writer::clock();
+    cluster.expect_error("the guard has died");
     cluster.members[drill.primary].kill_guard()?;
     cluster.members[drill.primary].restart_when_it_ends(PATIENCE)?;
-    drill.wait_writing(blow + Duration::from_millis(500))?;
+    drill.wait_writing(fault_at + Duration::from_millis(500))?;
     cluster.wait_healthy(PATIENCE)?;
     let (_, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
@@ -57,9 +57,9 @@ fn guard_killed_postgres_dies_with_it() -> Result<()> {
 fn an_old_primary_whose_daemon_guard_or_host_fails_never_acknowledges_beside_its_successor()
 -> Result<()> {
     let mut cluster = Wanted::new("old-primaries").mode("async").start()?;
-    let blows: [(&str, Step, Step); 3] = [
+    let faults: [(&str, Step, Step); 3] = [
         (
-            "its daemon is killed for good, and the guard ends the reign",
+            "its daemon is killed for good, and the guard ends the epoch",
             |cluster, primary| cluster.members[primary].kill_daemon(),
             |cluster, old| cluster.members[old].start(),
         ),
@@ -81,20 +81,20 @@ fn an_old_primary_whose_daemon_guard_or_host_fails_never_acknowledges_beside_its
             |cluster, old| cluster.members[old].host.thaw(),
         ),
     ];
-    for (what, blow, repair) in blows {
-        replaced(&mut cluster, blow, repair).context(what)?;
+    for (what, inject, repair) in faults {
+        replaced(&mut cluster, inject, repair).context(what)?;
     }
     cluster.finish()
 }
 
-/// Its timeouts are all over when it goes on; the leader's heartbeats wait for it unread.
+/// When it resumes, all its timeouts have expired and the leader's heartbeats are still unread.
 #[test]
 fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> Result<()> {
     let cluster = Wanted::new("thawed-follower").start()?;
     let drill = Drill::begin(&cluster)?;
     let terms = |cluster: &Cluster| -> Result<Vec<String>> {
-        let of = |place| -> Result<String> {
-            let text = cluster.get(place, "/metrics")?.body;
+        let of = |index| -> Result<String> {
+            let text = cluster.get(index, "/metrics")?.body;
             let found = text.lines().find(|it| it.starts_with("clusterd_raft_term"));
             let value = found.and_then(|it| it.rsplit(' ').next());
             Ok(value.context("no term")?.to_owned())
@@ -107,10 +107,10 @@ fn a_member_that_was_stopped_for_a_while_calls_no_election_when_it_goes_on() -> 
         let leader = status["raft_leader"].as_str();
         Ok(leader.context("no leader")?.to_owned())
     };
-    // Leadership leaves the primary first, if it began there.
+    // Wait until leadership has left the primary, if it started there.
     let primary = cluster.members[drill.primary].name.clone();
     wait_until(
-        "a leader beside the primary, known to all",
+        "all members know a leader that is not the primary",
         PATIENCE,
         || {
             let known = leader(&cluster).map_err(|error| format!("{error:#}"))?;
@@ -160,9 +160,9 @@ fn foreign_start_of_an_old_primary_is_read_only() -> Result<()> {
     let mut start = old.host.command_as_postgres(&old.bin.join("pg_ctl"));
     start.arg("-D").arg(old.data_dir()).args(["-w", "-t", "30"]);
     start.arg("-l").arg(socket.join("server.log"));
-    let place = socket.display();
+    let socket_dir = socket.display();
     start.arg("-o").arg(format!(
-        "-p 5999 -c listen_addresses='' -c unix_socket_directories={place}"
+        "-p 5999 -c listen_addresses='' -c unix_socket_directories={socket_dir}"
     ));
     let status = start.arg("start").stdout(Stdio::null()).status()?;
     ensure!(status.success(), "a foreign start failed altogether");

@@ -1,4 +1,4 @@
-//! A new cluster whose first data is what another cluster has stored, up to a moment.
+//! A new cluster bootstraps from another cluster's repository, up to a recovery target.
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{PATIENCE, Wanted, wait_until};
@@ -13,7 +13,7 @@ fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
     old.ctl(&["backup", "create"])?;
     old.sql(0, "INSERT INTO kept VALUES (101)")?;
     let now = "SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00')";
-    let moment = old.sql(0, now)?.into_iter().next().context("a moment")?;
+    let time = old.sql(0, now)?.into_iter().next().context("no timestamp")?;
     old.sql(0, "DELETE FROM kept")?;
     wait_until("the mistake in the archive", PATIENCE, || {
         let switched = old.sql(0, "SELECT pg_walfile_name(pg_switch_wal())");
@@ -25,10 +25,10 @@ fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
         }
     })?;
 
-    let place = old.repository();
+    let repository = old.repository();
     let restore = format!(
-        "[bootstrap.restore]\nrepository = \"{}\"\nto = \"{moment}\"\n",
-        place.display()
+        "[bootstrap.restore]\nrepository = \"{}\"\nto = \"{time}\"\n",
+        repository.display()
     );
     let new = Wanted::new("new-one")
         .repository()
@@ -36,7 +36,7 @@ fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
         .start()?;
     let primary = new.wait_healthy(PATIENCE)?;
     for member in 0..3 {
-        wait_until("what was there at the moment", PATIENCE, || {
+        wait_until("the rows at the recovery target", PATIENCE, || {
             let found = new.sql(member, "SELECT count(*) || ' ' || max(number) FROM kept");
             match found.map_err(|error| format!("{error:#}"))? {
                 found if found == ["101 101"] => Ok(()),
@@ -44,7 +44,7 @@ fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
             }
         })?;
     }
-    // It writes, and stores backups of its own in its own place; the old one goes on beside it.
+    // The new cluster writes and backs up to its own repository; the old one keeps running.
     new.sql(primary, "INSERT INTO kept VALUES (102)")?;
     new.ctl(&["backup", "create"])?;
     old.sql(0, "INSERT INTO kept VALUES (1)")?;

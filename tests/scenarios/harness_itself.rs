@@ -1,4 +1,4 @@
-//! The harness breaks what it says it breaks, and leaves nothing behind.
+//! The harness injects the faults that it claims to, and cleans up after itself.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -14,7 +14,7 @@ fn reaches(from: &Host, to: &Host) -> bool {
     let script = format!("timeout 0.5 bash -c 'exec 3<>/dev/tcp/{}/7'", to.address);
     let mut command = from.command(Path::new("sh"));
     command.args(["-c", &script]);
-    // Refused by the other side is reached; silence is not. `timeout` ends with 124 then.
+    // A refused connection counts as reachable; a timeout (exit code 124) does not.
     let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
     status.is_ok_and(|status| status.code() != Some(124))
 }
@@ -108,7 +108,7 @@ fn nothing_is_left_behind() -> Result<()> {
     Ok(())
 }
 
-/// A server without any manager: what the writers report of it must be plain truth.
+/// Checks the writers' measurements against an unmanaged server.
 #[test]
 fn writers_measure_the_outage_of_a_plain_server_and_lose_nothing() -> Result<()> {
     let cluster = Wanted::new("plain").members(1, 0).make()?;
@@ -173,7 +173,7 @@ fn writers_measure_the_outage_of_a_plain_server_and_lose_nothing() -> Result<()>
         "a plain server lost rows"
     );
     ensure!(history.timelines().len() == 1 && history.overlap().0.is_zero());
-    // And rows that are gone are seen to be gone.
+    // Deleted rows are detected as missing.
     cluster.sql(0, "DELETE FROM written WHERE number <= 3")?;
     ensure!(
         cluster.missing(0, &history)?.len() >= 3,

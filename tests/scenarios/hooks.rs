@@ -1,4 +1,4 @@
-//! What the operator's own programs are told.
+//! Callbacks: their arguments, order and time limits.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,7 +11,8 @@ use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
-/// Writes down what it is told, a file a member; then, if there is a file that says so, it hangs with a child.
+/// Records its arguments in one file per member, then hangs with a child process if a marker file
+/// exists.
 const PROGRAM: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 1
 echo "$1 $2 $3 $CLUSTERD_EPOCH $CLUSTERD_TIMELINE $(id -un)" >> "told-$CLUSTERD_MEMBER"
@@ -22,7 +23,7 @@ if [ -e "hang-$1-$2" ]; then
 fi
 "#;
 
-/// The directory of the program and its notes.
+/// The directory with the callback script and its records.
 struct Notes(tempfile::TempDir);
 
 impl Notes {
@@ -60,7 +61,7 @@ impl Notes {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// Action and role of everything this member's programs were told.
+    /// The action and role of every callback on this member.
     fn told(&self, cluster: &Cluster, member: usize) -> Vec<String> {
         let lines = self.read(&format!("told-{}", cluster.members[member].name));
         let short = lines.iter().map(|line| {
@@ -70,11 +71,11 @@ impl Notes {
         short.collect()
     }
 
-    /// Until the newest of what was told since `from` is all of this, whatever else was.
+    /// Waits until the calls from index `from` include all of these.
     fn wait(&self, cluster: &Cluster, member: usize, from: usize, all: &[&str]) -> Result<()> {
-        wait_until("the programs are told", PATIENCE, || {
-            let told = self.told(cluster, member);
-            let new = told.get(from..).unwrap_or_default();
+        wait_until("the callbacks are called", PATIENCE, || {
+            let calls = self.told(cluster, member);
+            let new = calls.get(from..).unwrap_or_default();
             match all.iter().all(|one| new.iter().any(|it| it == one)) {
                 true => Ok(()),
                 false => Err(format!("{new:?}, not {all:?}")),
@@ -96,20 +97,20 @@ impl Notes {
     }
 }
 
-/// What the kernel says of a process that has not ended; one that nobody has waited for yet has ended.
+/// `/proc/PID/stat` of a running process. A zombie counts as ended.
 fn alive(pid: &str) -> Option<String> {
     let stat = fs::read_to_string(Path::new("/proc").join(pid).join("stat")).ok()?;
     let state = stat.rsplit_once(") ").map(|(_, rest)| rest.to_owned())?;
     (!state.starts_with('Z')).then_some(stat)
 }
 
-/// What one member answers: only it knows how its own programs fared.
+/// Queries one member, because callback results are known only locally.
 fn ask_one(cluster: &Cluster, member: usize, words: &[String]) -> Result<String> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let mut command = cluster.ctl_command(&words)?;
     command.env("CLUSTERCTL_ENDPOINTS", cluster.members[member].grpc());
-    let said = command.output()?;
-    Ok(String::from_utf8_lossy(&said.stdout).into_owned())
+    let output = command.output()?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn metric(cluster: &Cluster, member: usize, callback: &str, outcome: &str) -> Result<f64> {
@@ -125,13 +126,14 @@ fn metric(cluster: &Cluster, member: usize, callback: &str, outcome: &str) -> Re
     Ok(value.map(str::parse).transpose()?.unwrap_or(-1.0))
 }
 
-/// Start, restart, reload, a switchover during which the old primary's program hangs, one that `before_stop`
-/// holds up until its limit, and a failover: everybody is told, nobody is held up.
+/// Start, restart, reload, a switchover with a hanging callback on the old primary, one that
+/// `before_stop` delays until its limit, and a failover. Every callback runs and none blocks the
+/// cluster.
 #[test]
 fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_nothing()
 -> Result<()> {
-    let notes = Notes::new()?;
-    let mut cluster = Wanted::new("callbacks").config(&notes.config()).start()?;
+    let recorder = Notes::new()?;
+    let mut cluster = Wanted::new("callbacks").config(&recorder.config()).start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
     let [second, third] = [(first + 1) % 3, (first + 2) % 3];
@@ -142,16 +144,16 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
         "on_role_change primary",
         "post_activate primary",
     ];
-    notes.wait(&cluster, first, 0, &begun)?;
-    notes.wait(&cluster, third, 0, &["on_start replica"])?;
-    let lines = notes.read(&format!("told-{}", names[first]));
+    recorder.wait(&cluster, first, 0, &begun)?;
+    recorder.wait(&cluster, third, 0, &["on_start replica"])?;
+    let lines = recorder.read(&format!("told-{}", names[first]));
     let line = lines.last().cloned().unwrap_or_default();
     ensure!(
         line.starts_with("post_activate primary callbacks 1 ") && line.ends_with(" postgres"),
         "{line}"
     );
 
-    let from = notes.told(&cluster, third).len();
+    let from = recorder.told(&cluster, third).len();
     cluster.ctl(&["restart", &names[third], "--yes"])?;
     cluster.ctl(&["reload", &names[third], "--yes"])?;
     let restarted = [
@@ -159,34 +161,34 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
         "on_restart replica",
         "on_reload replica",
     ];
-    notes.wait(&cluster, third, from, &restarted)?;
-    let told = notes.told(&cluster, third);
+    recorder.wait(&cluster, third, from, &restarted)?;
+    let calls = recorder.told(&cluster, third);
     ensure!(
-        !told[from..].iter().any(|it| it.starts_with("on_st")),
-        "a restart is neither stop nor start: {told:?}"
+        !calls[from..].iter().any(|it| it.starts_with("on_st")),
+        "a restart is neither stop nor start: {calls:?}"
     );
     cluster.wait_healthy(PATIENCE)?;
 
-    // The program of the member that hands over hangs when PostgreSQL stops there.
-    notes.hang("on_stop-primary")?;
-    let from = [first, second].map(|member| notes.told(&cluster, member).len());
+    // The old primary's `on_stop` callback hangs.
+    recorder.hang("on_stop-primary")?;
+    let from = [first, second].map(|member| recorder.told(&cluster, member).len());
     cluster.ctl(&["switchover", "--to", &names[second], "--yes"])?;
     ensure!(drill.wait_takeover(&cluster)? == second);
     let became = ["on_role_change primary", "post_activate primary"];
-    notes.wait(&cluster, second, from[1], &became)?;
+    recorder.wait(&cluster, second, from[1], &became)?;
     let ceased = [
         "before_stop primary",
         "on_stop primary",
         "on_role_change replica",
     ];
-    notes.wait(&cluster, first, from[0], &ceased)?;
+    recorder.wait(&cluster, first, from[0], &ceased)?;
     wait_until("it is killed at its limit", PATIENCE, || {
         match metric(&cluster, first, "on_stop", "timed_out") {
             Ok(1.0) => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })?;
-    let pids = notes.read("pids");
+    let pids = recorder.read("pids");
     ensure!(!pids.is_empty(), "it did not hang");
     wait_until("its children too", PATIENCE, || {
         match pids.iter().find_map(|pid| alive(pid)) {
@@ -196,33 +198,33 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
     })?;
     for (verb, wanted) in [
         ("status", "callback-failed"),
-        ("explain", "on_stop primary: killed"),
+        ("explain", "on_stop primary: callback killed"),
     ] {
         let mut words = vec![verb.to_owned()];
         words.extend((verb == "explain").then(|| names[first].clone()));
         let shown = ask_one(&cluster, first, &words)?;
         ensure!(shown.contains(wanted), "{shown}");
     }
-    notes.heal("on_stop-primary")?;
+    recorder.heal("on_stop-primary")?;
     cluster.wait_healthy(PATIENCE)?;
 
-    // What is waited for is waited for within its limit.
-    notes.hang("before_stop-primary")?;
+    // A blocking callback is awaited only until its time limit.
+    recorder.hang("before_stop-primary")?;
     cluster.ctl(&["switchover", "--to", &names[first], "--yes"])?;
     ensure!(cluster.wait_other_primary(second, PATIENCE)? == first);
     ensure!(metric(&cluster, second, "before_stop", "timed_out")? == 1.0);
-    notes.heal("before_stop-primary")?;
+    recorder.heal("before_stop-primary")?;
     cluster.wait_healthy(PATIENCE)?;
 
-    // A lost host tells nothing; the new primary's programs hang, and it serves all the same.
-    notes.hang("on_role_change-primary")?;
-    let from = [0, 1, 2].map(|member| notes.told(&cluster, member).len());
+    // A failed host runs no callbacks. The new primary's callback hangs, and it serves anyway.
+    recorder.hang("on_role_change-primary")?;
+    let from = [0, 1, 2].map(|member| recorder.told(&cluster, member).len());
     cluster.members[first].kill_host()?;
     let new = cluster.wait_other_primary(first, PATIENCE)?;
-    notes.wait(&cluster, new, from[new], &became)?;
-    ensure!(notes.told(&cluster, first).len() == from[first]);
+    recorder.wait(&cluster, new, from[new], &became)?;
+    ensure!(recorder.told(&cluster, first).len() == from[first]);
     cluster.members[first].start()?;
-    notes.wait(&cluster, first, from[first], &["on_start replica"])?;
+    recorder.wait(&cluster, first, from[first], &["on_start replica"])?;
     cluster.wait_healthy(PATIENCE)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
@@ -231,14 +233,15 @@ fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_
     cluster.finish()
 }
 
-/// Refuses as long as a file of its member's name lies beside it.
+/// Fails while a file named after the member exists.
 const REFUSING: &str = "test ! -e \"$0/refuse-$CLUSTERD_MEMBER\"";
 
-/// The better standby's program refuses: the other one takes over. When both refuse nobody does, until one does not any more.
+/// If `pre_promote` rejects the best standby, the other one is promoted. If it rejects both, there
+/// is no primary until it accepts one.
 #[test]
 fn a_member_whose_program_refuses_is_passed_over() -> Result<()> {
-    let notes = Notes::new()?;
-    let here = notes.0.path();
+    let recorder = Notes::new()?;
+    let here = recorder.0.path();
     let config = format!(
         "\n[callbacks.pre_promote]\ncommand = [\"/bin/sh\", \"-c\", '{REFUSING}', \"{}\"]\n",
         here.display()
@@ -275,7 +278,8 @@ fn a_member_whose_program_refuses_is_passed_over() -> Result<()> {
     cluster.finish()
 }
 
-/// Longer than `probe_limit`: writes are not tried meanwhile, and that is no fault of the disk's.
+/// `before_stop` takes longer than `probe_limit`. No write probe runs meanwhile, which must not
+/// count as a disk failure.
 #[test]
 fn a_planned_stop_that_is_prepared_for_long_is_no_failover() -> Result<()> {
     let config = "\n[callbacks.before_stop]\ncommand = [\"/bin/sh\", \"-c\", \"sleep 7\"]\ntime_limit = \"15s\"\n";

@@ -169,7 +169,7 @@ fn chain_of(major: u32) -> Result<()> {
     let policy = ["--keep-window", "0s", "--keep-at-least", "3", "--yes"];
     let output = tool(&cluster, "prune", &policy)?;
     ensure!(
-        output.contains(&format!("{third} builds on it")),
+        output.contains(&format!("{third} depends on it")),
         "{output}"
     );
     verify(&cluster, &third)?;

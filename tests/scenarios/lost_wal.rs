@@ -1,12 +1,13 @@
-//! A standby that was away until the primary had dropped WAL it never got: it gets it from the archive, or, where there is
-//! none, is cloned anew by itself.
+//! A standby needs WAL that the primary has removed. It fetches it from the archive, or is
+//! re-cloned automatically if there is none.
 
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// A primary and a standby whose WAL it has dropped, still cut off; and a file that only the standby's old copy has.
+/// Isolates a standby until the primary has removed WAL that it needs. Returns the primary, the
+/// still isolated standby and a marker file in the standby's data directory.
 fn fall_behind(cluster: &Cluster) -> Result<(usize, usize, PathBuf)> {
     let primary = cluster.wait_healthy(PATIENCE)?;
     let standby = (primary + 1) % 3;
@@ -16,11 +17,11 @@ fn fall_behind(cluster: &Cluster) -> Result<(usize, usize, PathBuf)> {
     ];
     cluster.ctl(&[&["settings", "set"], &keeps_little[..], &["--yes"]].concat())?;
     cluster.sql(primary, "CREATE TABLE t (i bigint, filler text)")?;
-    // A copy that only followed would still have it.
+    // The marker survives unless the standby is re-cloned.
     let old_copy = cluster.members[standby].data_dir().join("old_copy");
     std::fs::write(&old_copy, "a clone does not have this")?;
-    let place = "SELECT pg_last_wal_receive_lsn()::text";
-    let ended = cluster.sql(standby, place)?;
+    let received = "SELECT pg_last_wal_receive_lsn()::text";
+    let ended = cluster.sql(standby, received)?;
     cluster.isolate(standby)?;
     wait_until(
         "WAL that the standby lacks is dropped",
@@ -41,7 +42,7 @@ fn fall_behind(cluster: &Cluster) -> Result<(usize, usize, PathBuf)> {
             }
         },
     )?;
-    ensure!(old_copy.exists(), "nothing is cloned while it is cut off");
+    ensure!(old_copy.exists(), "the standby was cloned while isolated");
     Ok((primary, standby, old_copy))
 }
 
@@ -70,7 +71,7 @@ fn a_standby_whose_wal_the_primary_has_dropped_is_cloned_anew_by_itself() -> Res
     cluster.wait_healthy(2 * PATIENCE)?;
     ensure!(
         cluster.wait_primary(PATIENCE)? == primary,
-        "nobody was promoted"
+        "the primary changed"
     );
     wait_rows(&cluster, primary, standby)?;
     cluster.finish()
@@ -85,7 +86,7 @@ fn a_standby_gets_from_the_archive_what_the_primary_has_dropped() -> Result<()> 
     cluster.wait_healthy(2 * PATIENCE)?;
     ensure!(old_copy.exists(), "it was cloned");
     let asks = "SELECT current_setting('restore_command') = ''";
-    wait_until("it asks the archive no more", PATIENCE, || {
+    wait_until("restore_command is cleared", PATIENCE, || {
         let found = cluster
             .sql(standby, asks)
             .map_err(|error| error.to_string())?;
@@ -94,12 +95,12 @@ fn a_standby_gets_from_the_archive_what_the_primary_has_dropped() -> Result<()> 
             false => Err(format!("{found:?}")),
         }
     })?;
-    // It is a standby like any other again.
+    // It is an ordinary standby again.
     let name = cluster.members[standby].name.clone();
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
     ensure!(
         cluster.wait_other_primary(primary, PATIENCE)? == standby,
-        "another one"
+        "a different member was promoted"
     );
     cluster.wait_healthy(PATIENCE)?;
     cluster.finish()

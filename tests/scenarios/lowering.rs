@@ -1,5 +1,5 @@
-//! `max_connections` lowered on a cluster that has data: recorded by the primary in a restart in place, then
-//! followed by the standbys.
+//! Lowering `max_connections` on an existing cluster: the primary records the value during an
+//! in-place restart, then the standbys follow.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
-/// A roll waits for standbys that were away to confirm commits again.
+/// A rolling restart waits for restarted standbys to become synchronous again.
 const ROLL_PATIENCE: &str = "5min";
 const WANTED: &str = "60";
 
@@ -18,10 +18,10 @@ fn shown(cluster: &Cluster, member: usize) -> Result<String, String> {
     Ok(rows.map_err(|error| format!("{error:#}"))?.concat())
 }
 
-/// Old and new value, as every member tells it.
+/// Waits until every member reports the old and the new value.
 fn wait_pending(cluster: &Cluster) -> Result<()> {
     for member in 0..cluster.members.len() {
-        wait_until("it waits for a restart", PATIENCE, || {
+        wait_until("a restart is pending", PATIENCE, || {
             let answer = cluster.get(member, "/patroni");
             let answer = answer.map_err(|error| format!("{error:#}"))?.json();
             let values = &answer["pending_restart_reason"]["max_connections"];
@@ -53,31 +53,31 @@ fn a_lower_value_reaches_every_member_while_clients_write() -> Result<()> {
     wait_pending(&cluster)?;
     let would = cluster.ctl(&["restart", "--pending", "--dry-run"])?;
     ensure!(would.contains("max_connections 100 -> 60"), "{would}");
-    let said = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE])?;
+    let output = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE])?;
     for member in 0..3 {
-        ensure!(shown(&cluster, member).as_deref() == Ok(WANTED), "{said}");
+        ensure!(shown(&cluster, member).as_deref() == Ok(WANTED), "{output}");
     }
     ensure!(
         cluster.wait_healthy(PATIENCE)? == primary,
-        "in place: {said}"
+        "in place: {output}"
     );
-    ensure!(lives(&cluster)? == before, "nobody was cloned or rewound");
+    ensure!(lives(&cluster)? == before, "a member was cloned or rewound");
     let history = cluster.ctl(&["history", "-o", "json"])?;
     ensure!(
         history.contains("lowers max_connections 100 -> 60"),
         "{history}"
     );
     let again = cluster.ctl(&["restart", "--pending", "--yes"])?;
-    ensure!(again.contains("nothing waits for a restart"), "{again}");
+    ensure!(again.contains("no member has a pending restart"), "{again}");
     let (_, outage) = drill.end_complete(&cluster)?;
     println!("longest outage {outage:?}");
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     cluster.finish()
 }
 
-/// The process that records lower values in this data directory.
+/// Whether the process that records lowered values runs in this data directory.
 fn recording(data_dir: &Path) -> bool {
-    let place = data_dir.display().to_string();
+    let path = data_dir.display().to_string();
     let processes = Path::new("/proc")
         .read_dir()
         .into_iter()
@@ -86,11 +86,11 @@ fn recording(data_dir: &Path) -> bool {
     processes
         .filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok())
         .map(|words| String::from_utf8_lossy(&words).into_owned())
-        .any(|words| words.contains("--single") && words.contains(&place))
+        .any(|words| words.contains("--single") && words.contains(&path))
 }
 
-/// The daemon dies while the values are recorded, and the next one knows nothing of it: somebody is primary
-/// again, nothing is lost, and asked again it is done.
+/// The daemon dies while the values are recorded, and its successor knows nothing about it. There
+/// is a primary again, nothing is lost, and a second request completes.
 #[test]
 fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Result<()> {
     let mut cluster = Wanted::new("lowering-killed").mode("sync").start()?;
@@ -104,10 +104,11 @@ fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Re
     roll.output()?;
     let data_dir = cluster.members[primary].data_dir();
     let log = cluster.members[primary].log();
-    // The run takes a tenth of a second; on a busy machine a look at every process may miss it. Then the daemon dies right after.
+    // The process runs for about 100 ms, so a scan on a busy machine may miss it. The daemon is
+    // then killed just after it.
     let has_begun = || {
         let text = std::fs::read_to_string(&log).unwrap_or_default();
-        recording(&data_dir) || text.contains("lower parameters are recorded")
+        recording(&data_dir) || text.contains("recorded the lowered parameters")
     };
     let begin = std::time::Instant::now();
     while !has_begun() {
@@ -117,13 +118,13 @@ fn a_daemon_that_dies_while_values_are_recorded_leaves_a_healthy_cluster() -> Re
     cluster.members[primary].kill_daemon()?;
     cluster.members[primary].start()?;
     cluster.wait_healthy(PATIENCE)?;
-    ensure!(lives(&cluster)? == before, "nobody was cloned or rewound");
-    wait_until("everybody has the lower value", 4 * PATIENCE, || {
+    ensure!(lives(&cluster)? == before, "a member was cloned or rewound");
+    wait_until("every member has the lower value", 4 * PATIENCE, || {
         let all: Result<Vec<String>, String> = (0..3).map(|it| shown(&cluster, it)).collect();
         match all? {
             all if all.iter().all(|it| it == WANTED) => Ok(()),
             all => {
-                // Refused while the first one is under way.
+                // This is refused while the first request is in progress.
                 let _ = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", "1min"]);
                 Err(format!("{all:?}"))
             }

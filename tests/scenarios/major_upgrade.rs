@@ -1,4 +1,4 @@
-//! Another major version of PostgreSQL, by the steps of docs/runbooks/major-upgrade.md, and the way back.
+//! A major version upgrade and its rollback, following docs/runbooks/major-upgrade.md.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use cluster_tests::member::Member;
 use cluster_tests::programs::postgres_bin;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// The places of one member, old and new.
+/// A member's binary and data directories.
 struct Places {
     bin: PathBuf,
     data: PathBuf,
@@ -18,7 +18,7 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// One line of the runbook, on that host and as user postgres.
+/// Runs one runbook command on a member's host as user postgres.
 fn run(cluster: &Cluster, member: usize, program: &Path, words: &[&str]) -> Result<String> {
     let mut command = cluster.members[member].host.command_as_postgres(program);
     command
@@ -27,7 +27,7 @@ fn run(cluster: &Cluster, member: usize, program: &Path, words: &[&str]) -> Resu
     Host::run(command)
 }
 
-/// As `systemctl stop clusterd clusterd-guard` does, one after the other.
+/// Does what `systemctl stop clusterd clusterd-guard` does, on each member in turn.
 fn leave(cluster: &mut Cluster, members: &[usize]) -> Result<()> {
     for member in members {
         let own = cluster.members[*member].grpc();
@@ -37,18 +37,18 @@ fn leave(cluster: &mut Cluster, members: &[usize]) -> Result<()> {
     Ok(())
 }
 
-/// What every member has keeps its place beside the new one, and none knows of the cluster any more.
+/// Renames every member's data directory and discards its cluster state.
 fn set_aside(cluster: &Cluster, major: &str) -> Result<()> {
     for member in &cluster.members {
         let data = member.data_dir();
         std::fs::rename(&data, data.with_extension(major)).context("set the data aside")?;
-        let (done, said) = member.run_daemon(&["--forget-cluster", "--yes"])?;
-        ensure!(done, "{said}");
+        let (done, output) = member.run_daemon(&["--forget-cluster", "--yes"])?;
+        ensure!(done, "{output}");
     }
     Ok(())
 }
 
-/// Where the state directory lies since it was forgotten first.
+/// The state directory that the first `--forget-cluster` moved away.
 fn forgotten(member: &Member) -> Result<PathBuf> {
     let mut found: Vec<PathBuf> = std::fs::read_dir(&member.folder)?
         .filter_map(|entry| Some(entry.ok()?.path()))
@@ -89,10 +89,10 @@ fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
         data: old.data.with_file_name("upgraded"),
     };
 
-    let (done, said) = cluster.members[primary].run_daemon(&["--forget-cluster", "--yes"])?;
-    ensure!(!done && said.contains("clusterd runs"), "{said}");
+    let (done, output) = cluster.members[primary].run_daemon(&["--forget-cluster", "--yes"])?;
+    ensure!(!done && output.contains("clusterd is running"), "{output}");
 
-    // Nobody takes over, and the primary ends with all that it has.
+    // Prevent a failover, so that the primary shuts down with all its data.
     let standbys: Vec<usize> = (0..3).filter(|member| *member != primary).collect();
     for standby in &standbys {
         let name = cluster.members[*standby].name.clone();
@@ -100,8 +100,8 @@ fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
         cluster.ctl(&[&["settings", "set"], &never[..]].concat())?;
     }
     leave(&mut cluster, &[&[primary], &standbys[..]].concat())?;
-    let said = cluster.members[primary].run_daemon(&["--forget-cluster", "--dry-run"])?;
-    ensure!(said.0 && cluster.members[primary].state_dir().exists());
+    let output = cluster.members[primary].run_daemon(&["--forget-cluster", "--dry-run"])?;
+    ensure!(output.0 && cluster.members[primary].state_dir().exists());
     let control = old.bin.join("pg_controldata");
     let control = run(&cluster, primary, &control, &[&text(&old.data)])?;
     ensure!(control.contains("shut down\n"), "{control}");
@@ -157,7 +157,7 @@ fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
     let backup = cluster.ctl(&["backup", "create", "--yes"])?;
     println!("{backup}");
 
-    // The way back, as long as nothing was written that has to stay.
+    // Roll back, which is possible until something is written that must be kept.
     leave(&mut cluster, &[&standbys[..], &[primary]].concat())?;
     set_aside(&cluster, "17")?;
     for member in &cluster.members {
@@ -170,7 +170,7 @@ fn a_cluster_goes_to_another_major_and_back() -> Result<()> {
     let version = cluster.sql(primary, "SHOW server_version_num")?;
     ensure!(version[0].starts_with("15"), "{version:?}");
     ensure!(count(&cluster, primary)? == before);
-    // They may take over again.
+    // Remove the `nofailover` tags.
     cluster.ctl(&["settings", "apply", &text(&file), "--yes"])?;
     cluster.wait_healthy(2 * PATIENCE)?;
     cluster.ctl(&["switchover", "--yes"])?;

@@ -1,5 +1,5 @@
-//! The same life of a cluster on each other major: bootstrap, a lost primary, its rejoin by rewind, a
-//! switchover. The distribution's major has all the other scenarios.
+//! Bootstrap, failover, rejoin by rewind and switchover on each other major version. All other
+//! scenarios use the distribution's version.
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ fn postgres_18_fails_over_rewinds_and_switches_over() -> Result<()> {
     life_on(18)
 }
 
-/// A major that no package has with all its tools (13, 14): its programs lie in `target/postgres/N/bin`.
-/// Where `pg_rewind` is of another major the old primary is cloned.
+/// For majors without a complete package (13, 14), with binaries in `target/postgres/N/bin`. If
+/// `pg_rewind` is of another major, the old primary is cloned.
 #[test]
-#[ignore = "MATRIARCH_MAJOR names a major whose programs lie in target/postgres/N/bin"]
+#[ignore = "MATRIARCH_MAJOR names a major with binaries in target/postgres/N/bin"]
 fn a_major_from_elsewhere_fails_over_and_switches_over() -> Result<()> {
     life(std::env::var("MATRIARCH_MAJOR")?.parse()?, false)
 }
@@ -37,8 +37,8 @@ fn life_on(major: u32) -> Result<()> {
 }
 
 fn life(major: u32, rewinds: bool) -> Result<()> {
-    // Patience, because a busy machine is not what is tested: with the default of one second a target
-    // that needs longer to seal is passed over.
+    // With the default `seal_patience` of one second, a busy machine can make the target too slow
+    // to seal, and it is skipped.
     let wanted = Wanted::new(&format!("major-{major}"))
         .major(major)
         .config("\n[settings]\nseal_patience = \"5s\"\n");
@@ -48,7 +48,7 @@ fn life(major: u32, rewinds: bool) -> Result<()> {
     let version = cluster.sql(old, "SHOW server_version_num")?;
     ensure!(version[0].starts_with(&major.to_string()), "{version:?}");
 
-    // Rows that only the old primary has, so that following is not enough when it comes back.
+    // Rows that only the old primary has force a rewind when it returns.
     cluster.isolate(old)?;
     drill.wait_writing(clock() + Duration::from_millis(200))?;
     cluster.members[old].kill_host()?;

@@ -1,4 +1,4 @@
-//! Members of other kinds, hosts that are replaced, and members that come and go.
+//! Witnesses, replaced hosts, and adding and removing members.
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{Cluster, PATIENCE, Wanted, stays, wait_until};
@@ -26,7 +26,7 @@ fn member_with_an_empty_disk_is_replaced_under_its_name() -> Result<()> {
     let name = cluster.members[lost].name.clone();
     cluster.members[lost].wipe_disk()?;
     cluster.members[lost].start()?;
-    // Refused as long as the others take the lost member for their leader.
+    // This is refused while the others still consider the lost member their leader.
     wait_until("the replacement is recorded", PATIENCE, || {
         let asked = cluster.ctl(&["members", "replace", &name, "--yes"]);
         asked.map(drop).map_err(|error| format!("{error:#}"))
@@ -35,10 +35,10 @@ fn member_with_an_empty_disk_is_replaced_under_its_name() -> Result<()> {
         cluster.wait_healthy(PATIENCE)? == primary,
         "the primary changed"
     );
-    // It counts again: with the third member gone, it and the primary are a majority.
+    // It votes again: with the third member down, it and the primary are a majority.
     let third = (primary + 2) % 3;
     cluster.members[third].kill_host()?;
-    stays("writes go on", 2 * crate::drill::LEASE, || {
+    stays("writes continue", 2 * crate::drill::LEASE, || {
         if cluster.primaries() == [primary] {
             Ok(())
         } else {
@@ -48,15 +48,16 @@ fn member_with_an_empty_disk_is_replaced_under_its_name() -> Result<()> {
     cluster.finish()
 }
 
-/// Tries a change of the members until it is taken: a rule may count on one for some seconds more.
+/// Retries a membership change, because a sync quorum may depend on the member for a few more
+/// seconds.
 fn change(cluster: &Cluster, words: &[&str]) -> Result<String> {
     wait_until(&words.join(" "), PATIENCE, || {
-        let said = cluster.ctl(&[&["members"], words, &["--yes"]].concat());
-        said.map_err(|error| format!("{error:#}"))
+        let output = cluster.ctl(&[&["members"], words, &["--yes"]].concat());
+        output.map_err(|error| format!("{error:#}"))
     })
 }
 
-/// From three to four while clients write; one is lost and forgotten, and comes back as a new one.
+/// Grows from three to four members under load. One fails, is removed, and rejoins as a new member.
 #[test]
 fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
     let mut cluster = Wanted::new("joins")
@@ -69,19 +70,19 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
     }
     cluster.wait_streaming(2, PATIENCE)?;
     let too_early = cluster.ctl(&["members", "add", "m4"]);
-    let why = format!("{:#}", too_early.expect_err("nobody has heard of it"));
-    ensure!(why.contains("m4 has not asked"), "{why}");
+    let message = format!("{:#}", too_early.expect_err("m4 has not requested to join"));
+    ensure!(message.contains("m4 has not sent a join request"), "{message}");
     cluster.members[3].start()?;
-    wait_until("its wish is told", PATIENCE, || {
-        let said = cluster.status().map_err(|error| error.to_string())?;
-        match said.contains("clusterctl members add m4") {
+    wait_until("status shows the join request", PATIENCE, || {
+        let output = cluster.status().map_err(|error| error.to_string())?;
+        match output.contains("clusterctl members add m4") {
             true => Ok(()),
-            false => Err(said),
+            false => Err(output),
         }
     })?;
     let would = cluster.ctl(&["members", "add", "m4", "--dry-run"])?;
     ensure!(
-        would.contains("4 voters then, of which 1 may be lost"),
+        would.contains("has 4 voters and tolerates the loss of 1"),
         "{would}"
     );
     change(&cluster, &["add", "m4"])?;
@@ -89,14 +90,14 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
 
     let (lost, name) = (drill.primary, cluster.members[drill.primary].name.clone());
     let alive = cluster.ctl(&["members", "remove", &name, "--yes"]);
-    let why = format!("{:#}", alive.expect_err("it is the primary"));
-    ensure!(why.contains("is alive"), "{why}");
+    let message = format!("{:#}", alive.expect_err("it is the primary"));
+    ensure!(message.contains("is still running"), "{message}");
     cluster.members[lost].kill_host()?;
     let new = drill.wait_takeover(&cluster)?;
-    let said = change(&cluster, &["remove", &name])?;
+    let output = change(&cluster, &["remove", &name])?;
     ensure!(
-        said.contains("3 voters are left, of which 1 may be lost"),
-        "{said}"
+        output.contains("has 3 voters and tolerates the loss of 1"),
+        "{output}"
     );
     wait_until("its slot is dropped", PATIENCE, || {
         let slots = cluster.sql(new, "SELECT slot_name::text FROM pg_replication_slots");
@@ -105,12 +106,12 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
             slots => Err(format!("{slots:?}")),
         }
     })?;
-    // Of four voters two were no majority.
-    let other = (0..4).find(|place| ![lost, new].contains(place));
+    // Two of four voters would not be a majority.
+    let other = (0..4).find(|index| ![lost, new].contains(index));
     let other = other.context("four members")?;
     cluster.members[other].kill_host()?;
     let writes_go_on = |cluster: &Cluster| {
-        stays("writes go on", 2 * crate::drill::LEASE, || {
+        stays("writes continue", 2 * crate::drill::LEASE, || {
             match cluster.primaries()[..] == [new] {
                 true => Ok(()),
                 false => Err(cluster.seen()),
@@ -121,7 +122,7 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
     cluster.members[other].start()?;
     cluster.wait_streaming(2, PATIENCE)?;
 
-    // With its old store nobody listens to it; with an empty one it is a new host.
+    // With its old Raft store it is ignored; with an empty one it joins as a new host.
     cluster.members[lost].start()?;
     writes_go_on(&cluster)?;
     cluster.members[lost].kill_host()?;

@@ -1,8 +1,8 @@
-//! The alerts and the dashboard we ship: Prometheus' own tools take them, every alert fires when it must,
-//! and whatever they and the documentation name is what members serve.
+//! The shipped alerts and dashboard: Prometheus' tools accept them, every alert fires when it
+//! should, and members serve every metric that they and the docs name.
 //!
-//! All but the last test need no cluster, and no Prometheus that runs: `promtool` evaluates the rules over
-//! the series of `config/prometheus/alerts_test.yml`.
+//! Only the last test needs a cluster, and none needs a running Prometheus: `promtool` evaluates
+//! the rules on the series in `config/prometheus/alerts_test.yml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -14,7 +14,7 @@ use cluster_tests::host::Host;
 use cluster_tests::{Cluster, PATIENCE, Wanted, programs, wait_until};
 use serde_json::{Value, json};
 
-/// What members serve in a special state only, and which.
+/// Metrics that are served only in some states, with the reason.
 const SPECIAL: &[(&str, &str)] = &[
     (
         "clusterd_failovers_total",
@@ -22,7 +22,7 @@ const SPECIAL: &[(&str, &str)] = &[
     ),
     (
         "clusterd_last_failover_seconds",
-        "told by the daemon that led during a change of the primary, likewise",
+        "reported by the daemon that led during a change of the primary, likewise",
     ),
     ("clusterd_archive_audit_time", AUDITED),
     ("clusterd_archive_missing_segments", AUDITED),
@@ -34,18 +34,18 @@ const SPECIAL: &[(&str, &str)] = &[
     ("clusterd_pruning_failed", SCHEDULED),
     (
         "clusterd_repository_copy_failing",
-        "served where a copy of the repository is kept: copies.rs looks at it",
+        "served only if a mirror is configured: tested in copies.rs",
     ),
 ];
 
-/// Why some are not served at once.
-const AUDITED: &str = "served once a member has looked at the archive: recovery.rs looks at them";
-const SCHEDULED: &str = "served once a schedule has done something: recovery.rs looks at them";
+/// Why some metrics are not served immediately.
+const AUDITED: &str = "served after the first archive audit: tested in recovery.rs";
+const SCHEDULED: &str = "served after the first scheduled run: tested in recovery.rs";
 
-/// How metrics of ours begin.
+/// Prefixes of our metric names.
 const PREFIXES: [&str; 2] = ["clusterd_", "patroni_"];
 
-/// Names of metrics, each with the names of labels that go with it.
+/// Metric names with their label names.
 type Series = BTreeMap<String, BTreeSet<String>>;
 
 fn repository(path: &str) -> PathBuf {
@@ -62,14 +62,14 @@ fn promtool(folder: &Path, arguments: &[&str]) -> Result<String> {
     Host::run(promtool).context("promtool (cargo xtask setup installs it)")
 }
 
-/// A file of YAML without its comments.
+/// The alert rules without comments.
 fn rules() -> Result<String> {
     let text = read("config/prometheus/alerts.yml")?;
-    let is_said = |line: &&str| !line.trim_start().starts_with('#');
-    Ok(text.lines().filter(is_said).collect::<Vec<_>>().join("\n"))
+    let is_content = |line: &&str| !line.trim_start().starts_with('#');
+    Ok(text.lines().filter(is_content).collect::<Vec<_>>().join("\n"))
 }
 
-/// What follows this key, for each line that has it.
+/// The value of every line that starts with this key.
 fn told(text: &str, key: &str) -> Vec<String> {
     let lines = text
         .lines()
@@ -77,7 +77,7 @@ fn told(text: &str, key: &str) -> Vec<String> {
     lines.map(|value| value.trim().to_owned()).collect()
 }
 
-/// Every text below `value` under one of these keys.
+/// Collects every string below `value` that has one of these keys.
 fn texts(value: &Value, keys: &[&str], found: &mut Vec<String>) {
     match value {
         Value::Object(map) => {
@@ -101,7 +101,7 @@ fn expressions() -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// What the questions for the dashboard's variables ask.
+/// The queries of the dashboard's variables.
 fn variables() -> Result<Vec<String>> {
     let dashboard: Value = serde_json::from_str(&read("config/grafana/matriarch.json")?)?;
     let mut found = Vec::new();
@@ -109,7 +109,7 @@ fn variables() -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Metrics of ours in a text, with the labels that are selected: `name{label="…",other=~"…"}`.
+/// Our metrics in a text, with the labels that they select: `name{label="…",other=~"…"}`.
 fn series(text: &str) -> Series {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut found = Series::new();
@@ -123,7 +123,7 @@ fn series(text: &str) -> Series {
         }
         let labels = found.entry(word[..end].to_owned()).or_default();
         let selected = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
-        // No value of a label in our files holds a comma.
+        // No label value in our files contains a comma.
         let pairs = selected.map_or("", |(inside, _)| inside).split(',');
         labels.extend(
             pairs
@@ -134,7 +134,7 @@ fn series(text: &str) -> Series {
     found
 }
 
-/// Everything that alerts and dashboard name.
+/// Every metric that the alerts and the dashboard use.
 fn used() -> Result<Series> {
     let texts = [vec![rules()?], expressions()?, variables()?].concat();
     Ok(series(&texts.join("\n")))
@@ -153,8 +153,8 @@ fn documented() -> Result<BTreeMap<String, String>> {
 }
 
 /// What one member serves: metrics with their labels, and metric → kind.
-fn served(cluster: &Cluster, place: usize) -> Result<(Series, BTreeMap<String, String>)> {
-    let answer = cluster.get(place, "/metrics")?;
+fn served(cluster: &Cluster, index: usize) -> Result<(Series, BTreeMap<String, String>)> {
+    let answer = cluster.get(index, "/metrics")?;
     ensure!(answer.status == 200, "{answer:?}");
     let (comments, lines): (Vec<&str>, Vec<&str>) =
         answer.body.lines().partition(|line| line.starts_with('#'));
@@ -168,9 +168,9 @@ fn served(cluster: &Cluster, place: usize) -> Result<(Series, BTreeMap<String, S
 #[test]
 fn promtool_takes_the_alerts_and_the_scrape() -> Result<()> {
     let folder = repository("config/prometheus");
-    let said = promtool(&folder, &["check", "rules", "alerts.yml"])?;
+    let output = promtool(&folder, &["check", "rules", "alerts.yml"])?;
     let alerts = told(&rules()?, "- alert:").len();
-    ensure!(said.contains(&format!("{alerts} rules found")), "{said}");
+    ensure!(output.contains(&format!("{alerts} rules found")), "{output}");
     promtool(&folder, &["check", "config", "prometheus.yml"])?;
     Ok(())
 }
@@ -192,7 +192,7 @@ fn each_alert_fires_when_it_must_and_none_when_all_is_well() -> Result<()> {
     Ok(())
 }
 
-/// The judge of the test above must be able to say no.
+/// Checks that the test above can fail.
 #[test]
 fn alerts_that_wait_for_nothing_and_alerts_that_never_fire_are_found() -> Result<()> {
     let cases = read("config/prometheus/alerts_test.yml")?;
@@ -214,21 +214,21 @@ fn alerts_that_wait_for_nothing_and_alerts_that_never_fire_are_found() -> Result
         std::fs::write(folder.path().join("alerts.yml"), wrong)?;
         std::fs::write(folder.path().join("alerts_test.yml"), &cases)?;
         promtool(folder.path(), &["check", "rules", "alerts.yml"])?;
-        let said = promtool(folder.path(), &["test", "rules", "alerts_test.yml"]);
-        let said = said.err().context("wrong alerts passed the test")?;
-        ensure!(format!("{said:#}").contains("FAILED"), "{said:#}");
+        let output = promtool(folder.path(), &["test", "rules", "alerts_test.yml"]);
+        let output = output.err().context("wrong alerts passed the test")?;
+        ensure!(format!("{output:#}").contains("FAILED"), "{output:#}");
     }
     Ok(())
 }
 
 #[test]
 fn every_expression_of_the_dashboard_can_be_read_by_prometheus() -> Result<()> {
-    let record = |(place, text): (usize, &String)| {
+    let record = |(index, text): (usize, &String)| {
         let expression = text
             .replace("$__rate_interval", "1m")
             .replace("$scope", "main")
             .replace("$name", ".*");
-        json!({ "record": format!("expression_{place}"), "expr": expression })
+        json!({ "record": format!("expression_{index}"), "expr": expression })
     };
     let expressions = expressions()?;
     ensure!(!expressions.is_empty(), "the dashboard asks nothing");
@@ -241,7 +241,7 @@ fn every_expression_of_the_dashboard_can_be_read_by_prometheus() -> Result<()> {
     Ok(())
 }
 
-/// What Grafana's own library does not know: fields of the data source for Prometheus.
+/// Prometheus data source fields that Grafana's SDK does not know.
 const OF_PROMETHEUS: [&str; 6] = [
     "definition",
     "builtIn",
@@ -251,13 +251,13 @@ const OF_PROMETHEUS: [&str; 6] = [
     "useValueForTime",
 ];
 
-/// Reads a dashboard and writes what it has understood.
+/// Parses a dashboard with Grafana's SDK and prints it again.
 const READ_DASHBOARD: &str = "import json, sys
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models.dashboard import Dashboard
 print(JSONEncoder().encode(Dashboard.from_json(json.load(sys.stdin))))";
 
-/// What Grafana would not understand.
+/// The values that Grafana's SDK drops or changes.
 fn not_understood(dashboard: &str) -> Result<Vec<String>> {
     let mut python = Command::new(programs::grafana_python()?)
         .args(["-c", READ_DASHBOARD])
@@ -267,34 +267,34 @@ fn not_understood(dashboard: &str) -> Result<Vec<String>> {
     let mut stdin = python.stdin.take().context("piped")?;
     stdin.write_all(dashboard.as_bytes())?;
     drop(stdin);
-    let said = python.wait_with_output()?;
-    ensure!(said.status.success(), "{}", said.status);
+    let output = python.wait_with_output()?;
+    ensure!(output.status.success(), "{}", output.status);
     let mut lost = Vec::new();
     let (written, read) = (
         serde_json::from_str(dashboard)?,
-        serde_json::from_slice(&said.stdout)?,
+        serde_json::from_slice(&output.stdout)?,
     );
     compare(&written, &read, "", &mut lost);
     Ok(lost)
 }
 
-/// Every single value that is another one there, or none, with its place.
-fn compare(written: &Value, read: &Value, place: &str, lost: &mut Vec<String>) {
+/// Collects every scalar that differs or is missing in `read`, with its path.
+fn compare(written: &Value, read: &Value, path: &str, lost: &mut Vec<String>) {
     match written {
         Value::Object(map) => {
             for (key, value) in map
                 .iter()
                 .filter(|(key, _)| !OF_PROMETHEUS.contains(&key.as_str()))
             {
-                compare(value, &read[key], &format!("{place}.{key}"), lost);
+                compare(value, &read[key], &format!("{path}.{key}"), lost);
             }
         }
         Value::Array(list) => {
             for (number, value) in list.iter().enumerate() {
-                compare(value, &read[number], &format!("{place}.{number}"), lost);
+                compare(value, &read[number], &format!("{path}.{number}"), lost);
             }
         }
-        _ if written != read => lost.push(format!("{place}: {written} became {read}")),
+        _ if written != read => lost.push(format!("{path}: {written} became {read}")),
         _ => {}
     }
 }
@@ -307,14 +307,14 @@ fn the_dashboard_is_understood_by_grafanas_own_library() -> Result<()> {
     let spoilt = not_understood(&dashboard.replacen("\"gridPos\"", "\"gridpos\"", 1))?;
     ensure!(
         spoilt.len() == 4,
-        "a slip of the pen is not noticed: {spoilt:#?}"
+        "a typo was not detected: {spoilt:#?}"
     );
     Ok(())
 }
 
 #[test]
 fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()> {
-    let folder = repository("daemon/src/metrics");
+    let folder = repository("daemon/src/api/metrics");
     let mut source = String::new();
     for file in std::fs::read_dir(folder)? {
         source += &std::fs::read_to_string(file?.path())?;
@@ -325,12 +325,12 @@ fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()
     let documented: BTreeSet<String> = documented()?.into_keys().collect();
     ensure!(
         made == documented,
-        "docs/reference/metrics.md and daemon/src/metrics differ: {:?}",
+        "docs/reference/metrics.md and daemon/src/api/metrics differ: {:?}",
         made.symmetric_difference(&documented).collect::<Vec<_>>()
     );
     let used = used()?;
     let unknown: Vec<_> = used.keys().filter(|name| !made.contains(*name)).collect();
-    ensure!(unknown.is_empty(), "nobody serves {unknown:?}");
+    ensure!(unknown.is_empty(), "no member serves {unknown:?}");
     let idle: Vec<_> = SPECIAL
         .iter()
         .filter(|(name, _)| !used.contains_key(*name))
@@ -348,16 +348,17 @@ fn metrics_alerts_and_runbooks_are_documented_and_nothing_else_is() -> Result<()
             .find(|line| line.starts_with(&format!("| `{alert}` |")));
         let row = row.with_context(|| format!("{alert} is not in docs/reference/metrics.md"))?;
         ensure!(
-            row.contains(&format!("(runbooks/{runbook})")),
+            row.contains(&format!("(../runbooks/{runbook})")),
             "{alert}: {row}, not {runbook}"
         );
         let text = read(&format!("docs/runbooks/{runbook}"))?;
-        ensure!(!text.trim().is_empty(), "{runbook} says nothing");
+        ensure!(!text.trim().is_empty(), "{runbook} is empty");
     }
     Ok(())
 }
 
-/// Two members with PostgreSQL, a witness and a repository: what each serves, against what is named.
+/// Compares the metrics served by two databases and a witness, with a repository, against the names
+/// in use.
 #[test]
 fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> Result<()> {
     let cluster = Wanted::new("monitoring")
@@ -373,8 +374,8 @@ fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> 
         let ended = cluster.sql(primary, "SELECT pg_switch_wal()");
         ended.map_err(|error| format!("{error:#}"))?;
         let (mut all, mut kinds) = (Series::new(), BTreeMap::new());
-        for place in 0..cluster.members.len() {
-            let (series, kind) = served(&cluster, place).map_err(|error| format!("{error:#}"))?;
+        for index in 0..cluster.members.len() {
+            let (series, kind) = served(&cluster, index).map_err(|error| format!("{error:#}"))?;
             for (name, labels) in series {
                 all.entry(name).or_default().extend(labels);
             }
@@ -401,13 +402,13 @@ fn members_serve_every_metric_that_alerts_dashboard_and_documentation_name() -> 
         );
     }
     for (name, kind) in &kinds {
-        let told = documented.get(name);
+        let documented_kind = documented.get(name);
         ensure!(
-            told == Some(kind),
-            "{name} is a {kind}; documented as {told:?}"
+            documented_kind == Some(kind),
+            "{name} is a {kind}; documented as {documented_kind:?}"
         );
     }
-    // The rule that a database does not run must leave the witness out by what it does not serve.
+    // The alert for a stopped database excludes witnesses by a metric that they do not serve.
     let (of_witness, _) = served(&cluster, 2)?;
     ensure!(
         of_witness.contains_key("clusterd_raft_voters"),

@@ -1,4 +1,4 @@
-//! The page at `/ui` in a real browser, and `/events` as it reads them.
+//! The `/ui` page in a real browser, and the `/events` stream that it reads.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,14 +8,14 @@ use cluster_tests::browser::{Browser, Look};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 use serde_json::Value;
 
-/// How soon the page must show what its member knows.
+/// How soon the page must show its member's state.
 const SHOWN_WITHIN: Duration = Duration::from_secs(1);
 
-/// The aim is 200; a test on a busy machine asks for less.
+/// The target is 200 ms; the limit allows for a busy machine.
 const LOADED_WITHIN_MS: f64 = 1000.0;
 
-/// The least contrast of any text with what is behind it, in both schemes of colour. Source: WCAG 2.2,
-/// relative luminance and success criterion 1.4.3 (4.5 to 1).
+/// The lowest contrast between any text and its background, in both color schemes. Source: WCAG
+/// 2.2, relative luminance and success criterion 1.4.3 (4.5 to 1).
 const CONTRAST: &str = "(() => {
   const context = document.createElement('canvas').getContext('2d', { willReadFrequently: true });
   // Translucent colours count as what they look like over all that is behind them.
@@ -50,14 +50,14 @@ const CONTRAST: &str = "(() => {
   return least;
 })()";
 
-/// What an operator may type; a page that took it for HTML would run it.
+/// Operator input that would execute if the page treated it as HTML.
 const NASTY: &str = "<img src=x onerror=\"document.body.dataset.broken=1\"><b>bold</b>";
 
 fn address(cluster: &Cluster, member: usize) -> String {
     format!("http://{}/ui", cluster.members[member].http())
 }
 
-/// The state that a member's page is made from.
+/// The state that a member's page renders.
 fn state(cluster: &Cluster, member: usize) -> Value {
     let answer = cluster.get(member, "/ui/state");
     answer.map_or(Value::Null, |answer| answer.json())
@@ -80,7 +80,7 @@ fn wait_headline(browser: &mut Browser, wanted: &str) -> Result<()> {
     )
 }
 
-/// Pictures are for docs/, and taken only when somebody says where to.
+/// Takes a screenshot for docs/, only if `MATRIARCH_PICTURES` names a directory.
 fn picture(browser: &mut Browser, name: &str, look: Look) -> Result<()> {
     let Some(folder) = std::env::var_os("MATRIARCH_PICTURES") else {
         return Ok(());
@@ -106,9 +106,9 @@ fn pictures(browser: &mut Browser, name: &str) -> Result<()> {
     browser.resize(1100, 900)
 }
 
-/// When something was first so, on either side.
-fn first_seen(seen: &mut Option<Instant>, is_so: bool) {
-    if is_so {
+/// Records when a condition first held.
+fn first_seen(seen: &mut Option<Instant>, holds: bool) {
+    if holds {
         seen.get_or_insert_with(Instant::now);
     }
 }
@@ -140,7 +140,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
 
     let epoch = state(&cluster, watched)["epoch"].as_u64().unwrap_or(0);
     cluster.members[old].kill_host()?;
-    // Both sides are looked at in turn, so each figure is too large by one turn at most.
+    // The daemon and the page are polled in turn, so each delay is overstated by at most one round.
     let (mut known, mut shown, mut open) = (None, None, None);
     let shows = format!("document.body.textContent.includes('Epoch {}')", epoch + 1);
     wait_until("the failover on the page", PATIENCE, || {
@@ -181,7 +181,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     let least = browser.evaluate(CONTRAST)?;
     println!("least contrast {least}");
     ensure!(least[0].as_f64().unwrap_or(0.0) >= 4.5, "{least}");
-    // The measure can fail: grey on grey is found.
+    // The check can fail: it detects gray on gray.
     browser.evaluate("document.querySelector('#headline').style.color = '#808080'; 0")?;
     let spoilt = browser.evaluate(CONTRAST)?;
     ensure!(
@@ -192,7 +192,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     let new = cluster.wait_healthy(PATIENCE)?;
     let new_name = cluster.members[new].name.clone();
 
-    // What an operator types is text, whatever it is.
+    // Operator input is always rendered as text.
     cluster.ctl(&["pause", "--yes", "--reason", NASTY])?;
     wait_headline(&mut browser, "The cluster is paused.")?;
     cluster.ctl(&["resume"])?;
@@ -203,7 +203,7 @@ fn page_shows_the_cluster_and_a_failover_within_a_second() -> Result<()> {
     )?;
     ensure!(is_text == ",0,true", "{is_text}");
     let errors = browser.errors()?;
-    ensure!(errors.is_empty(), "the console says: {errors:#?}");
+    ensure!(errors.is_empty(), "console errors: {errors:#?}");
     drop(browser);
     cluster.finish()
 }
@@ -231,7 +231,7 @@ fn page_says_when_its_member_is_cut_off_and_when_it_is_gone() -> Result<()> {
             }
         })
     };
-    // Only the other members are out of its reach; the browser is not.
+    // The member is cut off from its peers, but not from the browser.
     cluster.isolate(watched)?;
     wait_banner(&cluster, &format!("Old: {name}"))?;
     cluster.members[watched].heal()?;

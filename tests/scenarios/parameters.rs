@@ -1,4 +1,4 @@
-//! PostgreSQL's parameters as settings: followed, refused, waited for, rolled through, taken back.
+//! PostgreSQL parameters as settings: applied, rejected, pending, rolled out and reverted.
 
 use anyhow::{Result, ensure};
 use cluster_tests::storm::{self, Storm};
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
-/// A roll waits for standbys that were away to confirm commits again.
+/// A rolling restart waits for restarted standbys to become synchronous again.
 const ROLL_PATIENCE: &str = "5min";
 
 fn shown(cluster: &Cluster, member: usize, parameter: &str) -> Result<String, String> {
@@ -36,7 +36,7 @@ fn pending(cluster: &Cluster, member: usize) -> Result<Value, String> {
 fn refused(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let words = [&["settings", "set"], words].concat();
     match cluster.ctl(&words) {
-        Ok(text) => anyhow::bail!("was taken: {text}"),
+        Ok(text) => anyhow::bail!("the change was accepted: {text}"),
         Err(error) => Ok(format!("{error:#}")),
     }
 }
@@ -72,21 +72,21 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
         wait_shown(&cluster, member, "checkpoint_timeout", timeout)?;
     }
     let before = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
-    let said = refused(
+    let output = refused(
         &cluster,
         &["parameters.work_mem=lots", "parameters.no_such=1", "k=2"],
     )?;
     ensure!(
-        said.contains("work_mem") && said.contains("no_such"),
-        "{said}"
+        output.contains("work_mem") && output.contains("no_such"),
+        "{output}"
     );
     for member in &cluster.members {
         ensure!(
-            said.contains(&format!("{}: ", member.name)),
-            "each says it: {said}"
+            output.contains(&format!("{}: ", member.name)),
+            "not every member reported the error: {output}"
         );
     }
-    let said = refused(
+    let output = refused(
         &cluster,
         &[
             "parameters.fsync=off",
@@ -94,34 +94,34 @@ fn parameters_follow_the_settings_and_bad_ones_change_nothing() -> Result<()> {
         ],
     )?;
     ensure!(
-        said.contains("belongs to clusterd") && said.contains("config file"),
-        "{said}"
+        output.contains("is managed by clusterd") && output.contains("config file"),
+        "{output}"
     );
     ensure!(
         cluster.ctl(&["settings", "show", "-o", "tsv"])? == before,
-        "nothing changed"
+        "the settings changed"
     );
-    // The role takes its parameters along.
+    // Per-role parameters follow the role.
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
     wait_shown(&cluster, standby, "checkpoint_timeout", "9min")?;
     wait_shown(&cluster, standby, "max_standby_streaming_delay", "30s")?;
     cluster.wait_healthy(PATIENCE)?;
     wait_shown(&cluster, primary, "checkpoint_timeout", "5min")?;
     wait_shown(&cluster, primary, "max_standby_streaming_delay", "7s")?;
-    // And back, as a whole.
+    // Roll back all changes at once.
     let history = cluster.ctl(&["settings", "history", "-o", "json"])?;
     let history: Value = serde_json::from_str(&history)?;
     ensure!(history.as_array().map(Vec::len) == Some(3), "{history}");
     cluster.ctl(&["settings", "rollback", "0"])?;
     wait_shown(&cluster, standby, "work_mem", "4MB")?;
     wait_shown(&cluster, primary, "checkpoint_timeout", "5min")?;
-    // What every member has something else for will count one day.
+    // A value is validated even if every member overrides it, because it may apply later.
     for member in &cluster.members {
         let own = ["--member", &member.name, "parameters.work_mem=1MB"];
         cluster.ctl(&[&["settings", "set"], &own[..]].concat())?;
     }
-    let said = refused(&cluster, &["parameters.work_mem=lots"])?;
-    ensure!(said.contains("work_mem"), "{said}");
+    let output = refused(&cluster, &["parameters.work_mem=lots"])?;
+    ensure!(output.contains("work_mem"), "{output}");
     cluster.finish()
 }
 
@@ -137,7 +137,7 @@ fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()
         "parameters.shared_buffers=144MB",
     ])?;
     for member in 0..3 {
-        wait_until("it waits for a restart", PATIENCE, || {
+        wait_until("a restart is pending", PATIENCE, || {
             match pending(&cluster, member)? {
                 it if it["shared_buffers"]["new_value"] == "144MB"
                     && it["max_connections"]["new_value"] == "120" =>
@@ -150,27 +150,27 @@ fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()
     }
     let would = cluster.ctl(&["restart", "--pending", "--dry-run"])?;
     ensure!(would.contains("shared_buffers"), "{would}");
-    let said = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE])?;
-    ensure!(said.contains("switched over"), "{said}");
-    ensure!(cluster.wait_primary(PATIENCE)? != first, "{said}");
+    let output = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE])?;
+    ensure!(output.contains("switched over"), "{output}");
+    ensure!(cluster.wait_primary(PATIENCE)? != first, "{output}");
     for member in 0..3 {
         wait_shown(&cluster, member, "shared_buffers", "144MB")?;
         wait_shown(&cluster, member, "max_connections", "120")?;
     }
     let again = cluster.ctl(&["restart", "--pending", "--yes"])?;
-    ensure!(again.contains("nothing waits for a restart"), "{again}");
+    ensure!(again.contains("no member has a pending restart"), "{again}");
     cluster.wait_healthy(PATIENCE)?;
     let (history, outage) = drill.end(&cluster)?;
     println!("longest outage {outage:?}");
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     let primary = cluster.wait_primary(PATIENCE)?;
     let missing = cluster.missing(primary, &history)?;
-    ensure!(missing.is_empty(), "a roll lost rows: {missing:?}");
+    ensure!(missing.is_empty(), "the rolling restart lost rows: {missing:?}");
     cluster.finish()
 }
 
-/// A value that PostgreSQL reads and cannot start with: the first standby finds out, runs with what it had,
-/// and the setting is taken back before it reaches anybody else.
+/// A value that PostgreSQL parses but cannot start with. The first standby detects it and keeps its
+/// old value, and the setting is reverted before it reaches another member.
 #[test]
 fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()> {
     let cluster = Wanted::new("too-much").start()?;
@@ -183,21 +183,21 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
         "parameters.shared_buffers=7TB",
         "parameters.work_mem=8MB",
     ])?;
-    wait_until("it waits for a restart", PATIENCE, || {
+    wait_until("a restart is pending", PATIENCE, || {
         match pending(&cluster, primary)? {
             it if it["shared_buffers"]["new_value"] == "7TB" => Ok(()),
             it => Err(it.to_string()),
         }
     })?;
-    let said = match cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE]) {
+    let output = match cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE]) {
         Ok(text) => text,
         Err(error) => format!("{error:#}"),
     };
     ensure!(
-        said.contains("could not start with shared_buffers = 7TB"),
-        "{said}"
+        output.contains("could not start with shared_buffers = 7TB"),
+        "{output}"
     );
-    wait_until("it is taken back", PATIENCE, || {
+    wait_until("the setting is reverted", PATIENCE, || {
         let shown = cluster.ctl(&["settings", "show", "-o", "tsv"]);
         let shown = shown.map_err(|error| format!("{error:#}"))?;
         if shown.contains("7TB") {
@@ -207,7 +207,7 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
         }
     })?;
     let history = cluster.ctl(&["settings", "history", "-o", "tsv"])?;
-    ensure!(history.contains("could not start with them"), "{history}");
+    ensure!(history.contains("could not start with the new parameters"), "{history}");
     cluster.wait_healthy(PATIENCE)?;
     for member in 0..3 {
         wait_shown(&cluster, member, "shared_buffers", "128MB")?;
@@ -221,13 +221,13 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
     }
     ensure!(
         cluster.sql(primary, started)? == before,
-        "the primary was never stopped"
+        "the primary was restarted"
     );
     cluster.finish()
 }
 
-/// A short run of `cargo xtask storm`.
-/// The primary is the first to be restarted where it has to record lower values, and has parameters of its role since.
+/// The primary restarts first when it has to record lowered values, and it has per-role parameters
+/// here.
 #[test]
 fn what_the_primary_could_not_start_with_is_taken_back_too() -> Result<()> {
     let cluster = Wanted::new("too-much-primary").start()?;
@@ -239,19 +239,19 @@ fn what_the_primary_could_not_start_with_is_taken_back_too() -> Result<()> {
         "parameters.shared_buffers=7TB",
     ];
     cluster.ctl(&[&["settings", "set"], &changes[..]].concat())?;
-    wait_until("it waits for a restart", PATIENCE, || {
+    wait_until("a restart is pending", PATIENCE, || {
         match pending(&cluster, primary)? {
             it if it["shared_buffers"]["new_value"] == "7TB" => Ok(()),
             it => Err(it.to_string()),
         }
     })?;
-    let said = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE]);
-    let said = format!("{:#}", said.expect_err("nobody has so much"));
+    let output = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", ROLL_PATIENCE]);
+    let output = format!("{:#}", output.expect_err("no host has 7 TB of memory"));
     ensure!(
-        said.contains("could not start with max_connections = 80, shared_buffers = 7TB"),
-        "{said}"
+        output.contains("could not start with max_connections = 80, shared_buffers = 7TB"),
+        "{output}"
     );
-    wait_until("it is taken back", PATIENCE, || {
+    wait_until("the setting is reverted", PATIENCE, || {
         let shown = cluster.ctl(&["settings", "show", "-o", "tsv"]);
         match shown.map_err(|error| format!("{error:#}"))? {
             shown if shown.contains("7TB") || !shown.contains("7min") => Err(shown),
@@ -276,8 +276,8 @@ fn a_storm_of_settings_leaves_a_healthy_cluster() -> Result<()> {
     Ok(())
 }
 
-/// A member that has more already becomes primary: the others cannot replay any further, and start anew by
-/// themselves. What was raised once and is not set any more keeps nobody from starting.
+/// A member with a higher value becomes primary, so the others cannot replay further and restart
+/// automatically. A value that was raised and later unset does not prevent any start.
 #[test]
 fn standbys_with_less_than_a_new_primary_start_anew_by_themselves() -> Result<()> {
     let cluster = Wanted::new("too-little").start()?;
@@ -294,7 +294,7 @@ fn standbys_with_less_than_a_new_primary_start_anew_by_themselves() -> Result<()
     }
     cluster.wait_healthy(PATIENCE)?;
     cluster.ctl(&["settings", "set", "parameters.max_connections="])?;
-    // A standby alone cannot lower it; the primary does, when it is restarted.
+    // A standby cannot lower the value alone; the primary does so when it restarts.
     for (member, value) in [(last, "150"), (first, "100"), (last, "100")] {
         cluster.ctl(&["restart", &name(member), "--yes"])?;
         cluster.wait_healthy(PATIENCE)?;

@@ -1,4 +1,5 @@
-//! Each side of each cut. Clients reach everybody all the time: that is the dangerous case.
+//! Network partitions in each direction. Clients always reach every member, which is the dangerous
+//! case.
 
 use std::time::Duration;
 
@@ -9,19 +10,19 @@ use cluster_tests::{Cut, PATIENCE, Wanted};
 
 use crate::drill::{Drill, LONGEST_OUTAGE, NO_FAILOVER};
 
-/// A cut, made of the addresses of the other members.
+/// Builds a cut from the addresses of the other members.
 type MakeCut = fn(Vec<String>) -> Cut;
 
-/// The primary loses the quorum by each of these cuts: a successor, and never two at once. In mode `async`, where
-/// nothing but its lease ends an old primary.
+/// Each cut costs the primary its quorum: there is a successor, and never two primaries at once.
+/// Uses mode `async`, where only the lease stops an old primary.
 #[test]
 fn a_primary_cut_off_in_any_way_never_acknowledges_beside_its_successor() -> Result<()> {
     let cluster = Wanted::new("cuts").mode("async").start()?;
     let cuts: [(&str, MakeCut); 4] = [
         ("cut off both ways", Cut::Peers),
-        ("not heard by the others", Cut::To),
-        ("does not hear the others", Cut::From),
-        ("replication goes on without its peer port", |_| {
+        ("cannot send to the others", Cut::To),
+        ("cannot receive from the others", Cut::From),
+        ("peer port blocked while replication continues", |_| {
             Cut::Port(GRPC_PORT)
         }),
     ];
@@ -43,13 +44,13 @@ fn standby_cut_off_disturbs_nobody() -> Result<()> {
     let cluster = Wanted::new("cut-standby").start()?;
     let drill = Drill::begin_confirmed(&cluster, 1, 2)?;
     let primary = drill.primary;
-    let standbys = (0..3).filter(|place| *place != primary);
+    let standbys = (0..3).filter(|index| *index != primary);
     for (cuts, other) in standbys.enumerate() {
         let cut = clock();
         cluster.isolate(other)?;
         drill.wait_writing(cut + Duration::from_secs(5))?;
-        // The first one is one of two that confirm. It is back among them only after half a minute: the second
-        // is then the only one, and commits wait until it has left the rule.
+        // The first standby is one of two synchronous ones and rejoins only after 30 seconds. The
+        // second is then the only one, so commits wait until it has left the sync quorum.
         let outage = drill.outage_since(cut);
         let limit = if cuts == 0 {
             NO_FAILOVER
@@ -70,7 +71,7 @@ fn nobody_writes_without_a_majority_and_all_goes_on_after_it() -> Result<()> {
     let mut cluster = Wanted::new("no-majority").start()?;
     let drill = Drill::begin(&cluster)?;
     let primary = drill.primary;
-    let others: Vec<usize> = (0..3).filter(|place| *place != primary).collect();
+    let others: Vec<usize> = (0..3).filter(|index| *index != primary).collect();
     for other in &others {
         cluster.members[*other].kill_host()?;
     }

@@ -1,5 +1,5 @@
-//! A running Patroni and etcd, moved over by the steps of docs/guides/migration.md while writers
-//! write: what they were told is there, one short outage, the same data directories.
+//! Migrates a running Patroni and etcd cluster under load, following docs/guides/migration.md: no
+//! acknowledged row is lost, there is one short outage, and the data directories are kept.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,11 +20,11 @@ use std::time::Duration;
 use crate::drill::LONGEST_OUTAGE;
 use crate::takeover::{LONG, told_gap};
 
-/// A file in a data directory that no copy of it has.
+/// A marker file that a clone of the data directory would lack.
 const MARK: &str = "only-here";
 
-/// `bootstrap.dcs`: what a team has after some years. `max_connections` and its like are not in
-/// PostgreSQL's files: Patroni gives them to the server as arguments.
+/// A typical `bootstrap.dcs`. `max_connections` and similar parameters are not in PostgreSQL's
+/// files: Patroni passes them as server arguments.
 const DYNAMIC: &str = r#"    ttl: 20
     loop_wait: 1
     retry_timeout: 5
@@ -44,10 +44,10 @@ const DYNAMIC: &str = r#"    ttl: 20
     slots:
       of_reports: {type: physical}"#;
 
-/// What is left to do for the slot, as import prints it.
+/// The follow-up command for the slot, as the import prints it.
 const AFTERWARDS: &str = "clusterctl settings set slots.of_reports=physical";
 
-/// More of `postgresql`, in each host's file.
+/// Further `postgresql` keys in each host's file.
 const OWN: &str = r#"  parameters:
     unix_socket_directories: '..'
     dynamic_shared_memory_type: mmap
@@ -63,7 +63,7 @@ const OWN: &str = r#"  parameters:
     on_role_change: /bin/true
   use_unix_socket: true"#;
 
-/// What load balancers ask for.
+/// Paths that load balancers request.
 const PATHS: [&str; 11] = [
     "/",
     "/primary",
@@ -82,20 +82,21 @@ type Codes = BTreeMap<(usize, &'static str), u16>;
 
 fn codes(cluster: &Cluster) -> Result<Codes> {
     let mut found = BTreeMap::new();
-    for place in 0..cluster.members.len() {
+    for index in 0..cluster.members.len() {
         for path in PATHS {
-            found.insert((place, path), cluster.get(place, path)?.status);
+            found.insert((index, path), cluster.get(index, path)?.status);
         }
     }
     Ok(found)
 }
 
-/// The same once Patroni knows that its standbys have caught up with a load: it looks every few seconds.
+/// The status codes once Patroni, which polls every few seconds, sees that its standbys have caught
+/// up.
 fn settled(cluster: &Cluster) -> Result<Codes> {
-    wait_until("Patroni's standbys in time", PATIENCE, || {
+    wait_until("Patroni's standbys have caught up", PATIENCE, || {
         let found = codes(cluster).map_err(|error| format!("{error:#}"))?;
         let places = 0..cluster.members.len();
-        let is_in_time = |place: &usize| found[&(*place, "/replica?lag=10MB")] == 200;
+        let is_in_time = |index: &usize| found[&(*index, "/replica?lag=10MB")] == 200;
         match places.filter(is_in_time).count() {
             2 => Ok(found),
             _ => Err(format!("{found:?}")),
@@ -103,30 +104,31 @@ fn settled(cluster: &Cluster) -> Result<Codes> {
     })
 }
 
-/// What is to be the same afterwards on a member.
+/// The inode and marker of a data directory, which the migration must preserve.
 fn print_of(member: &Member) -> Result<(u64, String)> {
     let mark = fs::read_to_string(member.data_dir().join(MARK))?;
     Ok((member.data_dir().metadata()?.ino(), mark))
 }
 
-/// Step 1: `show-config`, and `import-patroni` on every host. What was not carried over, of each.
+/// Step 1: `show-config`, then `import-patroni` on every host. Returns each host's list of
+/// unconverted settings.
 fn make_configs(cluster: &Cluster, patroni: &Patroni) -> Result<Vec<String>> {
     let dynamic = cluster.folder.join("dynamic.yml");
     fs::write(&dynamic, patroni.ctl(&["show-config"])?)?;
     let all = cluster.members.iter().enumerate();
     let all: Vec<String> = all
-        .map(|(place, member)| format!("{}={}", name(place), member.host.address))
+        .map(|(index, member)| format!("{}={}", name(index), member.host.address))
         .collect();
     let mut left = Vec::new();
-    for (place, member) in cluster.members.iter().enumerate() {
+    for (index, member) in cluster.members.iter().enumerate() {
         let output = member.folder.join("clusterd-config");
         let mut import = member.host.command(&programs::ours("clusterctl")?);
-        import.arg("import-patroni").arg(patroni.file(place));
+        import.arg("import-patroni").arg(patroni.file(index));
         import.arg("--dynamic").arg(&dynamic);
         import.args(["--members", &all.join(",")]);
         import.arg("--folder").arg(&output);
-        let said = Host::run(import)?;
-        ensure!(!said.contains(PASSWORD), "a password is shown: {said}");
+        let text = Host::run(import)?;
+        ensure!(!text.contains(PASSWORD), "a password is shown: {text}");
         left.push(fs::read_to_string(output.join("not-carried-over.txt"))?);
     }
     Ok(left)
@@ -136,12 +138,12 @@ fn make_configs(cluster: &Cluster, patroni: &Patroni) -> Result<Vec<String>> {
 /// `/run/clusterd` and `/var/lib/clusterd`; nothing else of the file is changed.
 fn put_files(member: &Member) -> Result<()> {
     let made = member.folder.join("clusterd-config");
-    let place = member.folder.display();
+    let folder = member.folder.display();
     for entry in fs::read_dir(&made)? {
         let name = entry?.file_name();
         let text = fs::read_to_string(made.join(&name))?
-            .replace("/etc/clusterd/", &format!("{place}/"))
-            .replace("/run/clusterd/", &format!("{place}/"));
+            .replace("/etc/clusterd/", &format!("{folder}/"))
+            .replace("/run/clusterd/", &format!("{folder}/"));
         let text = match name.to_str() {
             Some("clusterd.toml") => {
                 let state = member.state_dir().display().to_string();
@@ -157,12 +159,12 @@ fn put_files(member: &Member) -> Result<()> {
     }
     write_private(&member.folder.join("cluster-secret"), SECRET)?;
     write_private(&member.folder.join("admin-token"), TOKEN)?;
-    let (is_good, said) = member.run_daemon(&["--check-config"])?;
-    ensure!(is_good, "{}: {said}", member.name);
+    let (is_good, output) = member.run_daemon(&["--check-config"])?;
+    ensure!(is_good, "{}: {output}", member.name);
     Ok(())
 }
 
-/// Its unit: a guard that waits until there is something to guard.
+/// Starts the guard as its unit would; it waits until there is a server to guard.
 fn start_guard(member: &Member) -> Result<Child> {
     let log = log_file(&member.folder.join("guard.log"))?;
     let mut guard = member.host.command(&programs::ours("clusterd-guard")?);
@@ -174,12 +176,12 @@ fn start_guard(member: &Member) -> Result<Child> {
     orphans::spawn(&mut guard).context("a guard")
 }
 
-/// Step 4: paused, Patroni leaves PostgreSQL running when it ends; the primary's last.
+/// Step 4: a paused Patroni leaves PostgreSQL running when it exits. The primary's stops last.
 fn let_go(cluster: &Cluster, patroni: &mut Patroni, order: &[usize]) -> Result<()> {
     let before = postmasters(cluster)?;
     patroni.ctl(&["pause", "--wait"])?;
-    for place in order {
-        patroni.stop_on(*place)?;
+    for index in order {
+        patroni.stop_on(*index)?;
     }
     let after = postmasters(cluster)?;
     ensure!(
@@ -195,13 +197,13 @@ fn postmasters(cluster: &Cluster) -> Result<Vec<i32>> {
 
 fn at_work(writers: &Writers) -> Result<()> {
     let since = clock();
-    wait_until("writers at work", PATIENCE, || {
+    wait_until("the writers are writing", PATIENCE, || {
         let newest = writers.newest_after(since);
         newest.map(drop).ok_or_else(|| "no row since".to_owned())
     })
 }
 
-/// Data, a role, a switchover in its history, a setting changed since it was founded. The primary.
+/// Creates data, a role, a changed setting and a past switchover. Returns the primary.
 fn fill(cluster: &Cluster, patroni: &Patroni) -> Result<usize> {
     for sql in [
         "CREATE TABLE kept AS SELECT g AS number FROM generate_series(1, 200000) g",
@@ -212,38 +214,38 @@ fn fill(cluster: &Cluster, patroni: &Patroni) -> Result<usize> {
     }
     let changed = "postgresql.parameters.work_mem=9MB";
     patroni.ctl(&["edit-config", "--force", "-q", "--set", changed])?;
-    // Only the synchronous standby may be the next one.
+    // Only the synchronous standby can be the candidate.
     let next = wait_until("a synchronous standby", PATIENCE, || {
-        let is_it = |place: &usize| {
+        let is_it = |index: &usize| {
             cluster
-                .get(*place, "/sync")
+                .get(*index, "/sync")
                 .is_ok_and(|it| it.status == 200)
         };
         (1..3).find(is_it).ok_or_else(|| cluster.seen())
     })?;
     let (from, to) = (name(0), name(next));
     let words = ["switchover", "--leader", &from, "--candidate", &to];
-    let said = patroni.ctl(&[&words[..], &["--force"]].concat())?;
-    ensure!(said.contains("Successfully switched over"), "{said}");
+    let output = patroni.ctl(&[&words[..], &["--force"]].concat())?;
+    ensure!(output.contains("Successfully switched over"), "{output}");
     cluster.wait_other_primary(0, PATIENCE)?;
     let primary = patroni.wait_streaming(cluster)?;
-    for place in 0..cluster.members.len() {
-        shows(cluster, place, "SHOW work_mem", "9MB")?;
-        let member = &cluster.members[place];
+    for index in 0..cluster.members.len() {
+        shows(cluster, index, "SHOW work_mem", "9MB")?;
+        let member = &cluster.members[index];
         fs::write(member.data_dir().join(MARK), &member.name)?;
     }
     Ok(primary)
 }
 
-fn shows(cluster: &Cluster, place: usize, sql: &str, wanted: &str) -> Result<()> {
-    wait_until(sql, PATIENCE, || match cluster.sql(place, sql) {
+fn shows(cluster: &Cluster, index: usize, sql: &str, wanted: &str) -> Result<()> {
+    wait_until(sql, PATIENCE, || match cluster.sql(index, sql) {
         Ok(found) if found == [wanted] => Ok(()),
-        other => Err(format!("on member {place}: {other:?}")),
+        other => Err(format!("on member {index}: {other:?}")),
     })
 }
 
-/// What import said of the settings is in force, and what the server had besides.
-fn has_everything(cluster: &Cluster, place: usize) -> Result<()> {
+/// Checks that the imported settings and the server's own are in force.
+fn has_everything(cluster: &Cluster, index: usize) -> Result<()> {
     let rule =
         "SELECT (count(*) > 0)::text FROM pg_hba_file_rules WHERE user_name = '{app_reader}'";
     for (sql, wanted) in [
@@ -257,7 +259,7 @@ fn has_everything(cluster: &Cluster, place: usize) -> Result<()> {
         ("SHOW wal_log_hints", "on"),
         (rule, "true"),
     ] {
-        shows(cluster, place, sql, wanted)?;
+        shows(cluster, index, sql, wanted)?;
     }
     Ok(())
 }
@@ -271,27 +273,27 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
         .filter(|it| *it != primary)
         .chain([primary])
         .collect();
-    let member = |place: usize| &cluster.members[place];
+    let member = |index: usize| &cluster.members[index];
     cluster.sql(primary, writer::TABLE)?;
     let mut options = cluster.writer_options(2);
-    // A login with a password takes its time in unoptimised builds.
+    // Password authentication is slow in unoptimized builds.
     options.connect_limit = Duration::from_secs(2);
     let writers = cluster.writers(&options);
     at_work(&writers)?;
     let (theirs, servers) = (settled(&cluster)?, postmasters(&cluster)?);
-    let places: Vec<_> = cluster
+    let identities: Vec<_> = cluster
         .members
         .iter()
         .map(print_of)
         .collect::<Result<_>>()?;
 
-    // 1, 2: files, while Patroni goes on.
+    // Steps 1 and 2: write the files while Patroni runs.
     for left in make_configs(&cluster, &patroni)? {
         for word in [
             "archive_command (shared)",
             "postgresql.callbacks",
             AFTERWARDS,
-            "`..` is no absolute path",
+            "`..` is not an absolute path",
         ] {
             ensure!(left.contains(word), "nothing about {word:?}: {left}");
         }
@@ -300,21 +302,21 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
     for member in &cluster.members {
         put_files(member)?;
     }
-    // 3: look. Also at what Patroni would do while it still rules.
-    for place in &order {
-        let (is_possible, said) = member(*place).run_daemon(&["--take-over", "--dry-run"])?;
+    // Step 3: a dry run while Patroni is still in control.
+    for index in &order {
+        let (is_possible, output) = member(*index).run_daemon(&["--take-over", "--dry-run"])?;
 
-        ensure!(is_possible, "{}: {said}", member(*place).name);
-        // An argument of the server's, in none of its files.
-        ensure!(said.contains("max_worker_processes = '9'"), "{said}");
+        ensure!(is_possible, "{}: {output}", member(*index).name);
+        // This is a server argument that is in none of its files.
+        ensure!(output.contains("max_worker_processes = '9'"), "{output}");
     }
-    // 4, and its way back, and 4 again.
+    // Step 4, its rollback, and step 4 again.
     let_go(&cluster, &mut patroni, &order)?;
-    for place in 0..3 {
-        patroni.start_on(place)?;
+    for index in 0..3 {
+        patroni.start_on(index)?;
     }
     wait_until("Patroni answers again", PATIENCE, || {
-        let answers = (0..3).map(|place| cluster.get(place, "/patroni"));
+        let answers = (0..3).map(|index| cluster.get(index, "/patroni"));
         answers
             .collect::<Result<Vec<_>>>()
             .map_err(|error| format!("{error:#}"))
@@ -322,7 +324,7 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
     patroni.ctl(&["resume", "--wait"])?;
     ensure!(
         patroni.wait_streaming(&cluster)? == primary,
-        "another primary"
+        "the primary changed"
     );
     wait_until("Patroni's answers", PATIENCE, || {
         let now = codes(&cluster).map_err(|error| format!("{error:#}"))?;
@@ -339,14 +341,14 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
     );
     at_work(&writers)?;
 
-    // 5: the standbys first, the primary last.
+    // Step 5: the standbys first, the primary last.
     let began = clock();
     let mut guards = Vec::new();
-    for place in &order {
-        guards.push(start_guard(&cluster.members[*place])?);
-        cluster.members[*place].start_with(&["--take-over", "--yes"])?;
+    for index in &order {
+        guards.push(start_guard(&cluster.members[*index])?);
+        cluster.members[*index].start_with(&["--take-over", "--yes"])?;
     }
-    ensure!(cluster.wait_healthy(LONG)? == primary, "another primary");
+    ensure!(cluster.wait_healthy(LONG)? == primary, "the primary changed");
     cluster.ctl(&["wait", "--healthy", "--timeout", "1min"])?;
     at_work(&writers)?;
     patroni.stop_etcd()?;
@@ -355,33 +357,33 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
     let history = writers.stop();
     require_no_overlap(&history)?;
 
-    let (told, outage) = (
+    let (reported_gap, outage) = (
         told_gap(&cluster.members[primary])?,
         history.outage(began, until),
     );
-    let gaps = history.gaps(began, until, told.mul_f64(0.9));
+    let gaps = history.gaps(began, until, reported_gap.mul_f64(0.9));
     let rows = history.rows.len();
     let mut missing = 0;
-    for place in 0..3 {
-        missing += cluster.missing(place, &history)?.len();
+    for index in 0..3 {
+        missing += cluster.missing(index, &history)?.len();
     }
     eprintln!(
         "moved: rows={rows} missing={missing} outage_ms={} told_ms={} gaps={gaps:?}",
         outage.as_millis(),
-        told.as_millis()
+        reported_gap.as_millis()
     );
     ensure!(missing == 0, "rows are lost");
     ensure!(gaps.len() == 1, "not one outage: {gaps:?}");
     ensure!(outage < LONGEST_OUTAGE, "an outage of {outage:?}");
 
-    // The very directories, started once by us; the cluster as it was told.
-    for (place, before) in places.iter().enumerate() {
-        let member = &cluster.members[place];
+    // The same directories, started once by clusterd, with the imported settings.
+    for (index, before) in identities.iter().enumerate() {
+        let member = &cluster.members[index];
         ensure!(print_of(member)? == *before, "another directory");
         let log = fs::read_to_string(member.state_dir().join("postgres/postgresql.log"))?;
         let starts = log.matches("starting PostgreSQL").count();
         ensure!(starts == 1, "{} was started {starts} times", member.name);
-        has_everything(&cluster, place)?;
+        has_everything(&cluster, index)?;
     }
     wait_until("Patroni's answers, from us", PATIENCE, || {
         let ours = codes(&cluster).map_err(|error| format!("{error:#}"))?;
@@ -397,15 +399,15 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
     })?;
     let words: Vec<&str> = AFTERWARDS.split(' ').skip(1).chain(["--yes"]).collect();
     cluster.ctl(&words)?;
-    // A setting that came along is one like any other.
+    // An imported setting can be changed like any other.
     cluster.ctl(&["settings", "set", "parameters.work_mem=11MB", "--yes"])?;
-    for place in 0..3 {
-        shows(&cluster, place, "SHOW work_mem", "11MB")?;
+    for index in 0..3 {
+        shows(&cluster, index, "SHOW work_mem", "11MB")?;
     }
-    // 7: Patroni's own slots go; a permanent one stays.
+    // Step 7: drop Patroni's own slots; a permanent one stays.
     let slots = "SELECT slot_name::text FROM pg_replication_slots \
                  WHERE slot_name NOT LIKE 'clusterd%' AND NOT active ORDER BY 1";
-    let mut theirs: Vec<String> = order[..2].iter().map(|place| name(*place)).collect();
+    let mut theirs: Vec<String> = order[..2].iter().map(|index| name(*index)).collect();
     theirs.sort();
     let mut found = cluster.sql(primary, slots)?;
     found.sort();
@@ -419,11 +421,11 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
         theirs.join("', '")
     );
     cluster.sql(primary, &drop_theirs)?;
-    for place in 0..3 {
-        shows(&cluster, place, slots, "of_reports")?;
+    for index in 0..3 {
+        shows(&cluster, index, slots, "of_reports")?;
     }
     cluster.ctl(&["switchover", "--to", "pg-1", "--yes"])?;
-    ensure!(cluster.wait_healthy(LONG)? == 0, "another primary");
+    ensure!(cluster.wait_healthy(LONG)? == 0, "the primary changed");
     ensure!(cluster.missing(0, &history)?.is_empty(), "rows are lost");
     for member in &mut cluster.members {
         member.terminate_daemon()?;

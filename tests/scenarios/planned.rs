@@ -1,4 +1,4 @@
-//! What operators plan: switchovers and restarts at a time.
+//! Scheduled switchovers and restarts, and maintenance mode.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
-/// Soon enough to be waited for, late enough for what has to happen before.
+/// Short enough to wait for, long enough for the steps that come first.
 const SOON: Duration = Duration::from_secs(12);
-/// How far past its time something is looked for that must not happen.
+/// How long after its due time to watch for something that must not happen.
 const PAST: Duration = Duration::from_secs(4);
 
 fn wall() -> Duration {
@@ -21,7 +21,7 @@ fn wall() -> Duration {
         .unwrap_or_default()
 }
 
-/// So long from now: since 1970, and as an operator two hours east of Greenwich writes it.
+/// The time `length` from now, since the Unix epoch and as text with offset +02:00.
 fn in_a_while(length: Duration) -> Result<(Duration, String)> {
     let due = wall() + length;
     let at = Timestamp::from_millisecond(i64::try_from(due.as_millis())?)?;
@@ -34,7 +34,7 @@ fn ctl_json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
     Ok(serde_json::from_str(&text)?)
 }
 
-/// The history's lines of this kind: when, and the reason.
+/// The time and reason of each history event of this kind.
 fn events(cluster: &Cluster, what: &str) -> Result<Vec<(Duration, String)>> {
     let history = ctl_json(cluster, &["history"])?;
     let lines = history.as_array().context("a list")?.iter();
@@ -46,16 +46,16 @@ fn events(cluster: &Cluster, what: &str) -> Result<Vec<(Duration, String)>> {
     Ok(events.collect())
 }
 
-fn wait_past(moment: Duration) -> Result<()> {
+fn wait_past(deadline: Duration) -> Result<()> {
     let limit = SOON + PAST + PATIENCE;
     wait_until("the time", limit, || match wall() {
-        now if now > moment => Ok(()),
-        now => Err(format!("{:?} to go", moment.saturating_sub(now))),
+        now if now > deadline => Ok(()),
+        now => Err(format!("{:?} to go", deadline.saturating_sub(now))),
     })
 }
 
-/// One is scheduled and seen everywhere, a second one is refused, nothing happens before its time, and
-/// then writers find the new primary. Another one is taken back, and nothing happens.
+/// A scheduled switchover is visible on every member, blocks a second one, and runs on time but not
+/// earlier. Another one is cancelled and does not run.
 #[test]
 fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() -> Result<()> {
     let cluster = Wanted::new("scheduled").start()?;
@@ -88,9 +88,9 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
     let second = cluster.ctl(&["switchover", "--scheduled", &at, "--yes"]);
     let second = second
         .err()
-        .map(|why| format!("{why:#}"))
+        .map(|message| format!("{message:#}"))
         .unwrap_or_default();
-    ensure!(second.contains("is scheduled for"), "{second}");
+    ensure!(second.contains("is already scheduled for"), "{second}");
     let status = cluster.status()?;
     ensure!(status.contains("Scheduled"), "{status}");
 
@@ -109,20 +109,20 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
     let (due, at) = in_a_while(SOON)?;
     cluster.ctl(&["switchover", "--scheduled", &at, "--yes"])?;
     let taken = cluster.ctl(&["flush", "switchover", "--reason", "not tonight"])?;
-    ensure!(taken.contains("Taken back"), "{taken}");
+    ensure!(taken.contains("Cancelled"), "{taken}");
     let again = cluster.ctl(&["flush", "switchover"]);
-    ensure!(again.is_err(), "there is nothing to take back");
+    ensure!(again.is_err(), "there is nothing to cancel");
     wait_past(due)?;
-    stays("nobody else is primary", PAST, || {
+    stays("the primary does not change", PAST, || {
         match cluster.primaries() {
             all if all == [to] => Ok(()),
             all => Err(format!("{all:?}")),
         }
     })?;
-    let told = events(&cluster, "unscheduled")?;
+    let cancellations = events(&cluster, "unscheduled")?;
     ensure!(
-        told.iter().any(|(_, it)| it.contains("not tonight")),
-        "{told:?}"
+        cancellations.iter().any(|(_, it)| it.contains("not tonight")),
+        "{cancellations:?}"
     );
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
@@ -131,21 +131,22 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
     cluster.finish()
 }
 
-/// Whoever took it down is lost before it is due: it is the cluster's, not the leader's.
+/// The leader that recorded the schedule fails before it is due. The schedule is cluster state and
+/// survives.
 #[test]
 fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
     let mut cluster = Wanted::new("schedlead").start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
     let leader = wait_until("a leader that is not the primary", PATIENCE, || {
-        let status = ctl_json(&cluster, &["status"]).map_err(|why| format!("{why:#}"))?;
+        let status = ctl_json(&cluster, &["status"]).map_err(|message| format!("{message:#}"))?;
         let leader = status["raft_leader"]
             .as_str()
             .unwrap_or_default()
             .to_owned();
-        let place = cluster.members.iter().position(|it| it.name == leader);
-        place
-            .filter(|place| *place != first)
+        let index = cluster.members.iter().position(|it| it.name == leader);
+        index
+            .filter(|index| *index != first)
             .ok_or(format!("`{leader}` leads"))
     })?;
     let to = 3 - first - leader;
@@ -165,7 +166,7 @@ fn a_scheduled_switchover_survives_the_loss_of_the_raft_leader() -> Result<()> {
     cluster.finish()
 }
 
-/// By HTTP, as scripts for Patroni do it: a restart at a time, one that its conditions forbid, and one that
+/// Over HTTP, as Patroni scripts do: one scheduled restart runs, one fails its conditions, and one
 /// is deleted.
 #[test]
 fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()> {
@@ -181,7 +182,7 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
     };
     let taken = (202, "Restart scheduled".to_owned());
     let forbidden = json!({ "schedule": &at, "role": "primary" });
-    ensure!(post(bound, forbidden)? == taken, "the role is judged then");
+    ensure!(post(bound, forbidden)? == taken, "the role must be checked only when the restart is due");
     ensure!(post(free, json!({ "schedule": &at }))? == taken);
     let second = post(free, json!({ "schedule": &at }))?;
     let refused = (409, "Another restart is already scheduled".to_owned());
@@ -202,9 +203,9 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
             seen => Err(format!("{seen:?}")),
         }
     })?;
-    ensure!(wall() >= due, "not before its time");
+    ensure!(wall() >= due, "the restart ran early");
     wait_until("the other one is dropped", PATIENCE, || {
-        let dropped = events(&cluster, "schedule-dropped").map_err(|why| format!("{why:#}"))?;
+        let dropped = events(&cluster, "schedule-dropped").map_err(|message| format!("{message:#}"))?;
         match dropped.as_slice() {
             [(_, text)] if text.ends_with("is replica, not primary") => Ok(()),
             other => Err(format!("{other:?}")),
@@ -212,14 +213,14 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
     })?;
     ensure!(
         cluster.sql(bound, started)? == before[0],
-        "it was left alone"
+        "the member was restarted"
     );
     ensure!(cluster.wait_healthy(PATIENCE)? == primary);
     cluster.finish()
 }
 
-/// A standby in maintenance leaves the rule before the command returns, its host goes without anybody waiting,
-/// the primary is lost and it is not promoted; its time ends by itself.
+/// A standby in maintenance leaves the sync quorum before the command returns, and is not promoted
+/// when the primary fails. Maintenance expires automatically.
 #[test]
 fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> {
     let mut cluster = Wanted::new("maintained").start()?;
@@ -230,12 +231,12 @@ fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> 
     let (primary, kept, taken) = (name(first), name(second), name(third));
     let on = |cluster: &Cluster, words: &[&str]| -> Result<(bool, String)> {
         let words = [&["maintenance", "on"], words].concat();
-        let said = cluster.ctl_command(&words)?.output()?;
-        let text = String::from_utf8_lossy(&said.stderr).into_owned();
-        Ok((said.status.success(), text))
+        let output = cluster.ctl_command(&words)?.output()?;
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        Ok((output.status.success(), text))
     };
-    let (is_done, said) = on(&cluster, &[&primary])?;
-    ensure!(!is_done && said.contains("hand over first"), "{said}");
+    let (is_done, output) = on(&cluster, &[&primary])?;
+    ensure!(!is_done && output.contains("switch over first"), "{output}");
     cluster.ctl(&["maintenance", "on", &taken, "--for", "1h"])?;
     let status = ctl_json(&cluster, &["status"])?;
     ensure!(
@@ -249,12 +250,12 @@ fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> 
     };
     ensure!(!rules.iter().any(|rule| names(rule, &taken)), "{rules:#?}");
     ensure!(rules.iter().any(|rule| names(rule, &kept)), "{rules:#?}");
-    let (is_done, said) = on(&cluster, &[&kept])?;
-    ensure!(!is_done && said.contains("--force"), "{said}");
+    let (is_done, output) = on(&cluster, &[&kept])?;
+    ensure!(!is_done && output.contains("--force"), "{output}");
     let begun = events(&cluster, "maintenance")?;
     ensure!(begun.len() == 1, "{begun:?}");
 
-    // Readers are sent elsewhere.
+    // Load balancers stop sending it reads.
     wait_until("its replica check fails", PATIENCE, || {
         let answer = cluster.get(third, "/replica");
         match answer.map(|it| it.status) {
@@ -262,30 +263,31 @@ fn a_member_in_maintenance_is_missed_by_nobody_and_not_promoted() -> Result<()> 
             other => Err(format!("{other:?}")),
         }
     })?;
-    let (is_done, said) = {
+    let (is_done, output) = {
         let words = ["switchover", "--to", &taken, "--yes"];
-        let said = cluster.ctl_command(&words)?.output()?;
-        let text = String::from_utf8_lossy(&said.stderr).into_owned();
-        (said.status.success(), text)
+        let output = cluster.ctl_command(&words)?.output()?;
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        (output.status.success(), text)
     };
-    ensure!(!is_done && said.contains("is in maintenance"), "{said}");
+    ensure!(!is_done && output.contains("is in maintenance"), "{output}");
 
-    // The primary is lost: the other one takes over, whoever has the most.
+    // The primary fails, and the other standby is promoted regardless of WAL position.
     cluster.members[first].kill_host()?;
     ensure!(drill.wait_takeover(&cluster)? == second);
-    // Asked again it has another end, and needs no force: nobody else is left as it is.
+    // Repeating the command changes the end time and needs no `--force`, because no standby is lost
+    // by it.
     cluster.ctl(&["maintenance", "on", &taken, "--for", "2s", "--no-wait"])?;
-    wait_until("it ends by itself", SOON + PATIENCE, || {
+    wait_until("maintenance expires", SOON + PATIENCE, || {
         let ended = events(&cluster, "maintenance-ended").map_err(|error| error.to_string())?;
         match ended.as_slice() {
-            [(_, why)] if why.contains("its time is up") => Ok(()),
+            [(_, message)] if message.contains("its time is up") => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })?;
     cluster.members[first].start()?;
     ensure!(cluster.wait_healthy(PATIENCE)? == second);
-    // A standby that nobody needs joins only after half a minute.
-    wait_until("it confirms commits again", 2 * PATIENCE, || {
+    // A standby that is not needed joins the sync quorum only after 30 seconds.
+    wait_until("the standby is synchronous again", 2 * PATIENCE, || {
         let status = ctl_json(&cluster, &["status"]).map_err(|error| error.to_string())?;
         match status["rules"].as_array() {
             Some(rules) if rules.iter().any(|rule| names(rule, &taken)) => Ok(()),

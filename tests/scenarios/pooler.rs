@@ -1,4 +1,5 @@
-//! PgBouncer, paused around switchovers: the real one, behind it the HAProxy and configurations we ship.
+//! PgBouncer is paused around switchovers. Uses real PgBouncer and HAProxy with the shipped
+//! configurations.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,12 +16,12 @@ use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 use nix::sys::signal::Signal;
 
 const ADMIN_PASSWORD: &str = "told-to-pause";
-/// As the clients' host has it.
+/// PgBouncer's address on the clients' host.
 const ADDRESS: &str = "10.77.0.254:6432";
 const PORT: &str = "6432";
-/// The lines of the configuration that we ship which lead to HAProxy.
-const HAPROXY: &str = "[databases]\n; Every database, through the HAProxy on this host.\n* = host=127.0.0.1 port=5000\n";
-/// A transaction of several statements, so that most switchovers come into the middle of some.
+/// The lines of the shipped configuration that point to HAProxy.
+const HAPROXY: &str = "[databases]\n; Route every database through the HAProxy on this host.\n* = host=127.0.0.1 port=5000\n";
+/// A multi-statement transaction, so that most switchovers interrupt some.
 const SCRIPT: &str = "\\set row random(1, 1000)\nBEGIN;\nUPDATE counted SET n = n + 1 WHERE id = :row;\n\
      SELECT n FROM counted WHERE id = :row;\nEND;\n";
 
@@ -37,7 +38,7 @@ struct Pooler {
 }
 
 impl Pooler {
-    /// The file we ship, with other places for its files and this pool mode.
+    /// Starts PgBouncer with the shipped file, local paths and this pool mode.
     fn start(cluster: &Cluster, pool_mode: &str) -> Result<Pooler> {
         let folder = cluster.folder.join("pgbouncer");
         fs::create_dir(&folder)?;
@@ -50,15 +51,15 @@ impl Pooler {
         Ok(pooler)
     }
 
-    /// On this host, with these lines in the place of the section that leads to HAProxy.
+    /// Starts PgBouncer on `host`, with `databases` replacing the section that points to HAProxy.
     fn start_on(host: &Host, folder: PathBuf, pool_mode: &str, databases: &str) -> Result<Pooler> {
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/pgbouncer.ini");
-        let place = folder.display();
+        let dir = folder.display();
         let text = fs::read_to_string(shipped)?
             .replace(HAPROXY, databases)
-            .replace("/etc/pgbouncer/", &format!("{place}/"))
-            .replace("/var/log/postgresql/", &format!("{place}/"))
-            .replace("/var/run/postgresql/", &format!("{place}/"))
+            .replace("/etc/pgbouncer/", &format!("{dir}/"))
+            .replace("/var/log/postgresql/", &format!("{dir}/"))
+            .replace("/var/run/postgresql/", &format!("{dir}/"))
             .replace("unix_socket_dir = /var/run/postgresql", "unix_socket_dir =")
             .replace(
                 "pool_mode = transaction",
@@ -106,21 +107,21 @@ fn psql(cluster: &Cluster, database: &str, sql: &str) -> Result<String> {
     psql_at(cluster, "127.0.0.1", database, sql)
 }
 
-/// Through the PgBouncer there.
+/// Runs a query through the PgBouncer on `host`.
 fn psql_at(cluster: &Cluster, host: &str, database: &str, sql: &str) -> Result<String> {
     let (user, password) = match database {
         "pgbouncer" => ("clusterd", ADMIN_PASSWORD),
         _ => ("postgres", PASSWORD),
     };
     let mut psql = cluster.clients.command(Path::new("psql"));
-    let place = format!(
+    let conninfo = format!(
         "host={host} port={PORT} user={user} password={password} dbname={database} connect_timeout=10"
     );
-    psql.args([&place, "-AtXc", sql]);
+    psql.args([&conninfo, "-AtXc", sql]);
     Ok(Host::run(psql)?.trim().to_owned())
 }
 
-/// `pgbench -c 8` through the pooler until it is told to end.
+/// `pgbench -c 8` through the pooler.
 struct Load {
     child: Child,
     folder: PathBuf,
@@ -166,19 +167,20 @@ impl Load {
         Ok(load)
     }
 
-    /// Waits for its end: none of its clients has seen an error. How many transactions it counted.
+    /// Waits for pgbench to exit, checks that no client saw an error, and returns the transaction
+    /// count.
     fn end(mut self) -> Result<i64> {
         let status = self.child.wait()?;
-        let said = fs::read_to_string(self.folder.join("output"))?;
-        ensure!(status.success() && !said.contains("error"), "{said}");
-        ensure!(said.contains("number of failed transactions: 0"), "{said}");
-        let line = said
+        let output = fs::read_to_string(self.folder.join("output"))?;
+        ensure!(status.success() && !output.contains("error"), "{output}");
+        ensure!(output.contains("number of failed transactions: 0"), "{output}");
+        let line = output
             .lines()
             .find(|line| line.starts_with("number of transactions actually processed: "));
         let count = line.and_then(|line| line.rsplit(' ').next());
         count
             .and_then(|count| count.parse().ok())
-            .with_context(|| format!("no count: {said}"))
+            .with_context(|| format!("no count: {output}"))
     }
 }
 
@@ -187,16 +189,16 @@ fn counted(cluster: &Cluster, host: &str) -> Result<i64> {
     Ok(sum.parse()?)
 }
 
-/// Whoever asks waits.
+/// Whether a query through PgBouncer blocks.
 fn is_paused(cluster: &Cluster) -> Result<bool> {
     let mut psql = cluster.clients.command(Path::new("timeout"));
-    let place =
+    let conninfo =
         format!("host=127.0.0.1 port={PORT} user=postgres password={PASSWORD} dbname=postgres");
     let status = psql
-        .args(["2", "psql", &place, "-AtXc", "SELECT 1"])
+        .args(["2", "psql", &conninfo, "-AtXc", "SELECT 1"])
         .output()?
         .status;
-    // Its own code for a time that was up.
+    // The exit code of `timeout` when the limit expires.
     Ok(status.code() == Some(124))
 }
 
@@ -204,7 +206,7 @@ fn log(cluster: &Cluster, member: usize) -> String {
     fs::read_to_string(cluster.members[member].log()).unwrap_or_default()
 }
 
-/// A handful of switchovers in a row: every transaction that was acknowledged counts once, none fails.
+/// Several switchovers in a row: every acknowledged transaction counts once and none fails.
 #[test]
 fn clients_of_a_paused_pgbouncer_notice_no_switchover() -> Result<()> {
     let cluster = wanted("pooled", "3s").start()?;
@@ -216,16 +218,16 @@ fn clients_of_a_paused_pgbouncer_notice_no_switchover() -> Result<()> {
     cluster.finish()
 }
 
-/// The same with one on a database host, which its clusterd leads to the primary.
+/// The same with a PgBouncer on a database host, which the local clusterd points at the primary.
 #[test]
 fn a_pgbouncer_on_a_database_host_leads_to_the_primary_and_its_clients_notice_no_switchover()
 -> Result<()> {
-    // Of the first member.
+    // The first member's address.
     let host = "10.77.0.1";
-    let place = tempfile::tempdir()?;
-    let file = place.path().join("primary.ini");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("primary.ini");
     fs::write(&file, "")?;
-    give_to_postgres(place.path())?;
+    give_to_postgres(dir.path())?;
     let others = format!(
         "\n[pgbouncer]\naddresses = [\"{host}:{PORT}\"]\nuser = \"clusterd\"\npassword = \"{ADMIN_PASSWORD}\"\n"
     );
@@ -258,7 +260,7 @@ fn a_pgbouncer_on_a_database_host_leads_to_the_primary_and_its_clients_notice_no
     })?;
     switch_over_under_load(&cluster, host)?;
 
-    // And an unplanned one: it is told by the members that are left.
+    // After a failover, the surviving member repoints PgBouncer.
     let old = cluster.wait_healthy(PATIENCE)?;
     if old != 0 {
         cluster.members[old].kill_host()?;
@@ -287,7 +289,7 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
         let begin = clock();
         cluster.ctl(&["switchover", "--yes"])?;
         let new = cluster.wait_other_primary(old, PATIENCE)?;
-        // Who comes now is let in at once: nobody resumed it too early.
+        // New clients are served immediately, so PgBouncer was not resumed too early.
         let before = counted(cluster, host)?;
         wait_until("transactions on the new primary", PATIENCE, || {
             let address = psql_at(cluster, host, "postgres", "SELECT host(inet_server_addr())");
@@ -313,8 +315,8 @@ fn switch_over_under_load(cluster: &Cluster, host: &str) -> Result<()> {
     Ok(())
 }
 
-/// One that stands still delays a switchover by the limit and no more, and is resumed when it goes on; one whose
-/// daemon is killed in between is resumed by the next one.
+/// A hanging PgBouncer delays a switchover by at most the limit and is resumed when it responds
+/// again. If the daemon dies while PgBouncer is paused, its successor resumes it.
 #[test]
 fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
     let mut cluster = wanted("resumed", "2s").start()?;
@@ -326,49 +328,49 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
     cluster.ctl(&["switchover", "--yes"])?;
     let took = clock() - begin;
     ensure!(took < Duration::from_secs(8), "{took:?}");
-    ensure!(log(&cluster, first).contains("not paused before the switchover"));
+    ensure!(log(&cluster, first).contains("could not pause PgBouncer before the switchover"));
     pooler.signal(Signal::SIGCONT)?;
-    let goes_on = |cluster: &Cluster| {
-        wait_until("it goes on", PATIENCE, || {
+    let wait_resumed = |cluster: &Cluster| {
+        wait_until("PgBouncer is resumed", PATIENCE, || {
             match (is_paused(cluster), psql(cluster, "postgres", "SELECT 1")) {
                 (Ok(false), Ok(_)) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })
     };
-    goes_on(&cluster)?;
+    wait_resumed(&cluster)?;
     let note = |cluster: &Cluster, member: usize| {
         let note = cluster.members[member]
             .state_dir()
             .join("pgbouncers-paused");
-        wait_until("the note is gone", PATIENCE, || match note.exists() {
+        wait_until("the marker file is gone", PATIENCE, || match note.exists() {
             true => Err(format!("{}", note.display())),
             false => Ok(()),
         })
     };
     note(&cluster, first)?;
 
-    // The daemon dies between PAUSE and RESUME, as its note says.
+    // The daemon dies between PAUSE and RESUME, leaving its marker file.
     let second = cluster.wait_healthy(PATIENCE)?;
     psql(&cluster, "pgbouncer", "PAUSE")?;
     ensure!(is_paused(&cluster)?);
     cluster.members[second].kill_daemon()?;
-    let place = cluster.members[second]
+    let marker = cluster.members[second]
         .state_dir()
         .join("pgbouncers-paused");
-    fs::write(place, "0123456789abcdef")?;
+    fs::write(marker, "0123456789abcdef")?;
     cluster.members[second].start()?;
-    goes_on(&cluster)?;
+    wait_resumed(&cluster)?;
     note(&cluster, second)?;
     cluster.wait_healthy(PATIENCE)?;
     ensure!(!pooler.log().is_empty());
-    // The host of the old primary dies while it is paused.
+    // The old primary's host dies while PgBouncer is paused.
     let third = cluster.wait_healthy(PATIENCE)?;
     psql(&cluster, "pgbouncer", "PAUSE")?;
     ensure!(is_paused(&cluster)?);
     cluster.members[third].kill_host()?;
     cluster.wait_other_primary(third, PATIENCE)?;
-    goes_on(&cluster)?;
+    wait_resumed(&cluster)?;
     cluster.members[third].start()?;
     cluster.wait_healthy(PATIENCE)?;
     drop((pooler, proxy));

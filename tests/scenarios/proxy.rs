@@ -1,4 +1,5 @@
-//! Real clients: HAProxy and keepalived with the configurations we ship, and libpq with several hosts.
+//! Real clients: HAProxy and keepalived with the shipped configurations, and libpq with several
+//! hosts.
 
 use std::path::Path;
 
@@ -9,12 +10,12 @@ use cluster_tests::proxy::{Proxy, READ_PORT, WRITE_PORT};
 use cluster_tests::vip::{ADDRESS, MovingAddress};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// Asks through a connection string, as an application would.
-fn psql(cluster: &Cluster, place: &str, sql: &str) -> Result<String> {
+/// Runs a query with a connection string, as an application would.
+fn psql(cluster: &Cluster, conninfo: &str, sql: &str) -> Result<String> {
     let mut psql = cluster.clients.command(Path::new("psql"));
-    let place =
-        format!("{place} user=postgres password={PASSWORD} dbname=postgres connect_timeout=2");
-    psql.args([&place, "-AtXc", sql]);
+    let conninfo =
+        format!("{conninfo} user=postgres password={PASSWORD} dbname=postgres connect_timeout=2");
+    psql.args([&conninfo, "-AtXc", sql]);
     Ok(Host::run(psql)?.trim().to_owned())
 }
 
@@ -55,8 +56,8 @@ fn haproxy_sends_writes_to_the_primary_and_reads_to_standbys() -> Result<()> {
     cluster.finish()
 }
 
-/// Checks as Patroni's users have them, each on a port of its own: what HAProxy asks, and whether it is to find the
-/// primary.
+/// Health checks that Patroni users configure, one per port: the HAProxy request, and whether it
+/// should select the primary.
 const CHECKS_OF_PATRONI: [(u16, &str, bool); 6] = [
     // No path and no version: `OPTIONS / HTTP/1.0`.
     (WRITE_PORT, "", true),
@@ -84,10 +85,10 @@ fn haproxy_goes_on_with_the_checks_that_patroni_answered() -> Result<()> {
     let proxy = Proxy::start_with(&cluster, &text)?;
     let all_lead_right = || -> Result<()> {
         for (port, check, to_primary) in CHECKS_OF_PATRONI {
-            let place = format!("host=127.0.0.1 port={port}");
+            let conninfo = format!("host=127.0.0.1 port={port}");
             let wanted = if to_primary { "f" } else { "t" };
-            wait_until(&format!("`{check}` leads right"), PATIENCE, || {
-                match psql(&cluster, &place, "SELECT pg_is_in_recovery()") {
+            wait_until(&format!("`{check}` selects the right members"), PATIENCE, || {
+                match psql(&cluster, &conninfo, "SELECT pg_is_in_recovery()") {
                     Ok(found) if found == wanted => Ok(()),
                     seen => Err(format!("{seen:?}")),
                 }
@@ -113,17 +114,17 @@ fn libpq_with_several_hosts_finds_the_primary() -> Result<()> {
         .iter()
         .map(|m| m.host.address.as_str())
         .collect();
-    let place = format!(
+    let conninfo = format!(
         "host={} port=5432 target_session_attrs=read-write",
         hosts.join(",")
     );
     let old = cluster.wait_primary(PATIENCE)?;
     let server = "SELECT host(inet_server_addr())";
-    ensure!(psql(&cluster, &place, server)? == cluster.members[old].host.address);
+    ensure!(psql(&cluster, &conninfo, server)? == cluster.members[old].host.address);
     cluster.members[old].kill_host()?;
     let new = cluster.wait_other_primary(old, PATIENCE)?;
     wait_until("libpq finds the new primary", PATIENCE, || {
-        match psql(&cluster, &place, server) {
+        match psql(&cluster, &conninfo, server) {
             Ok(found) if found == cluster.members[new].host.address => Ok(()),
             seen => Err(format!("{seen:?}")),
         }
@@ -134,17 +135,17 @@ fn libpq_with_several_hosts_finds_the_primary() -> Result<()> {
 #[test]
 fn an_address_that_moves_leads_to_the_primary_after_a_switchover_and_a_partition() -> Result<()> {
     let mut cluster = Wanted::new("moving-address").make()?;
-    for (place, member) in cluster.members.iter().enumerate() {
+    for (index, member) in cluster.members.iter().enumerate() {
         let own = format!("listen = [\"{}\"]", member.host.address);
-        cluster.edit_config(place, &own, "listen = [\"*\"]")?;
+        cluster.edit_config(index, &own, "listen = [\"*\"]")?;
     }
     cluster.start_all()?;
     let addresses = MovingAddress::start(&cluster)?;
-    let place = format!("host={ADDRESS} port=5432 target_session_attrs=read-write");
+    let conninfo = format!("host={ADDRESS} port=5432 target_session_attrs=read-write");
     let leads_to = |member: usize| {
         let name = &cluster.members[member].name;
         wait_until("the address is the primary's", PATIENCE, || {
-            match psql(&cluster, &place, "SHOW cluster_name") {
+            match psql(&cluster, &conninfo, "SHOW cluster_name") {
                 Ok(found) if found == *name => Ok(()),
                 seen => Err(format!("{seen:?}, not {name}")),
             }

@@ -1,5 +1,4 @@
-//! What the cluster does by itself so that its data can be got back: it deletes backups that nothing needs, proves the
-//! newest one, and says which promise is kept.
+//! Scheduled pruning, verification and archive audits, and the recovery objectives that they feed.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,7 +9,7 @@ use serde_json::Value;
 
 use crate::backup_schedule::far_away;
 
-/// A verification begins with a minute and takes some seconds: two of them fit.
+/// A verification starts on the minute and takes a few seconds; this allows for two.
 const LIMIT: std::time::Duration = PATIENCE.saturating_mul(3);
 
 fn recovery(cluster: &Cluster) -> Result<Value> {
@@ -18,7 +17,7 @@ fn recovery(cluster: &Cluster) -> Result<Value> {
     Ok(serde_json::from_str(&text)?)
 }
 
-/// Waits until the newest of a kind that is over is as wanted; that one.
+/// Waits until the newest run of this kind has ended and matches, and returns it.
 fn wait_over(cluster: &Cluster, kind: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     wait_until(kind, LIMIT, || {
         let found = recovery(cluster).map_err(|error| format!("{error:#}"))?;
@@ -48,7 +47,7 @@ fn stored(cluster: &Cluster) -> Result<Vec<Value>> {
     Ok(list.as_array().context("a list")?.clone())
 }
 
-/// The value of the one series of this name, as the first member has it, that has this label too.
+/// The value of the series with this name and label on the first member.
 fn metric(cluster: &Cluster, name: &str, label: &str) -> Result<String> {
     let text = cluster.get(0, "/metrics")?.body;
     let line = text
@@ -58,7 +57,7 @@ fn metric(cluster: &Cluster, name: &str, label: &str) -> Result<String> {
     Ok(line.rsplit(' ').next().unwrap_or_default().to_owned())
 }
 
-/// The object of a backup with the database's files.
+/// The path of a backup's base archive.
 fn base_of(cluster: &Cluster, id: &str) -> Result<std::path::PathBuf> {
     for database in std::fs::read_dir(cluster.repository())? {
         let file = database?
@@ -73,7 +72,7 @@ fn base_of(cluster: &Cluster, id: &str) -> Result<std::path::PathBuf> {
     anyhow::bail!("{id} is not in the repository")
 }
 
-/// Two seconds instead of ten minutes.
+/// Audits every two seconds instead of every ten minutes.
 fn audit_often(cluster: &Cluster) -> Result<()> {
     for member in &cluster.members {
         let file = member.config_file();
@@ -85,7 +84,7 @@ fn audit_often(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Waits until what was found in the archive is as wanted.
+/// Waits until the archive audit result matches.
 fn wait_audit(cluster: &Cluster, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     wait_until(what, PATIENCE, || {
         let found = recovery(cluster).map_err(|error| format!("{error:#}"))?;
@@ -96,10 +95,10 @@ fn wait_audit(cluster: &Cluster, what: &str, is_wanted: impl Fn(&Value) -> bool)
     })
 }
 
-/// A segment behind the only backup is deleted, and put back; after it a backup is taken.
+/// Deletes a segment after the only backup, takes another backup, and puts the segment back.
 fn a_hole_is_told(cluster: &Cluster, backup: &str) -> Result<()> {
     let primary = cluster.wait_primary(PATIENCE)?;
-    let whole = wait_audit(cluster, "the archive without a hole", |audit| {
+    let whole = wait_audit(cluster, "an archive without a gap", |audit| {
         audit["missing"] == 0 && audit["first_backup"] == backup
     })?;
     let problems = whole["problems"].as_array().context("problems")?;
@@ -127,18 +126,18 @@ fn a_hole_is_told(cluster: &Cluster, backup: &str) -> Result<()> {
         }
     })?;
     std::fs::rename(&folder, &aside)?;
-    let found = wait_audit(cluster, "the hole", |audit| audit["missing"] == 1)?;
+    let found = wait_audit(cluster, "the gap", |audit| audit["missing"] == 1)?;
     ensure!(
         found["missing_names"][0] == lost.as_str() && found["first_backup"].is_null(),
         "{found}"
     );
     for shown in [cluster.ctl(&["dr", "status"])?, cluster.ctl(&["status"])?] {
-        let words = format!("HOLE in the archive: 1 segment is missing: {lost}");
+        let words = format!("WAL GAP in the archive: 1 segment is missing: {lost}");
         ensure!(shown.contains(&words), "{shown}");
     }
     println!("{}", cluster.ctl(&["dr", "status"])?);
     ensure!(metric(cluster, "clusterd_archive_missing_segments", "")? == "1");
-    // What lies behind it counts again from the next backup.
+    // WAL after the gap is usable again from the next backup.
     cluster.ctl(&["backup", "create"])?;
     cluster.sql(primary, "SELECT pg_switch_wal()::text")?;
     let found = wait_audit(cluster, "the next backup", |audit| {
@@ -155,8 +154,8 @@ fn a_hole_is_told(cluster: &Cluster, backup: &str) -> Result<()> {
     ensure!(metric(cluster, "clusterd_archive_missing_segments", "")? == "0");
     ensure!(metric(cluster, "clusterd_archive_problems", "")? == "0");
     let first: f64 = metric(cluster, "clusterd_archive_first_recoverable_time", "")?.parse()?;
-    let looked: f64 = metric(cluster, "clusterd_archive_audit_time", "")?.parse()?;
-    ensure!(0.0 < first && first < looked, "{first} to {looked}");
+    let audited: f64 = metric(cluster, "clusterd_archive_audit_time", "")?.parse()?;
+    ensure!(0.0 < first && first < audited, "{first} to {audited}");
     ensure!(metric(cluster, "clusterd_archive_audit_failing", "")? == "0");
     Ok(())
 }
@@ -173,8 +172,8 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
         "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS number",
     )?;
     let refused = cluster.ctl(&["settings", "set", "verify_schedule=sometimes", "--yes"]);
-    let why = format!("{:#}", refused.expect_err("no schedule"));
-    ensure!(why.contains("daily 02:00"), "{why}");
+    let message = format!("{:#}", refused.expect_err("no schedule"));
+    ensure!(message.contains("daily 02:00"), "{message}");
     set(
         &cluster,
         &[
@@ -186,11 +185,11 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
     )?;
     let before = cluster.ctl(&["dr", "status"])?;
     for name in ["backup-age", "verification-age"] {
-        let words = format!("NOT kept: {name}, and never was");
+        let words = format!("BREACHED: {name}, never met");
         ensure!(before.contains(&words), "{words}: {before}");
     }
 
-    // Two backups, and nothing but the newest is to stay.
+    // Two backups, of which only the newest is kept.
     cluster.ctl(&["backup", "create"])?;
     let far = far_away()?;
     set(&cluster, &[&format!("backup_schedule={far}")])?;
@@ -212,25 +211,25 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
     ensure!(left.len() == 1 && left[0]["id"] == *id, "{left:?}");
 
     set(&cluster, &["verify_schedule=* * * * *"])?;
-    let proof = wait_over(&cluster, "verifications", |_| true)?;
-    let found = &proof["verification"];
+    let verification = wait_over(&cluster, "verifications", |_| true)?;
+    let found = &verification["verification"];
     ensure!(
         found["verdict"] == "SUCCESSFUL" && found["level"] == "start" && found["backup"] == *id,
-        "{proof}"
+        "{verification}"
     );
     ensure!(
         found["rto_ms"].is_u64() && found["postgres"].is_string(),
-        "{proof}"
+        "{verification}"
     );
-    let taker = cluster
+    let verifier = cluster
         .members
         .iter()
-        .position(|it| proof["member"] == *it.name);
-    let taker = taker.context("its member")?;
-    ensure!(taker != cluster.wait_primary(PATIENCE)?, "{proof}");
-    // How far the archive is, is known with the first segment.
+        .position(|it| verification["member"] == *it.name);
+    let verifier = verifier.context("its member")?;
+    ensure!(verifier != cluster.wait_primary(PATIENCE)?, "{verification}");
+    // The archive position is known only after the first segment.
     cluster.sql(primary, "SELECT pg_switch_wal()::text")?;
-    let kept = wait_until("every promise kept", PATIENCE, || {
+    let kept = wait_until("every objective is met", PATIENCE, || {
         let found = recovery(&cluster).map_err(|error| format!("{error:#}"))?;
         for name in [
             "rto-restore",
@@ -256,7 +255,7 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
         ("clusterd_scheduled_backup_next_time", 7.0 * 86_400.0),
         ("clusterd_verification_next_time", 60.0),
     ] {
-        // A verification that takes so long lets a moment of each minute go by.
+        // A slow verification can make the schedule skip a minute.
         let next: f64 = metric(&cluster, name, "")?.parse()?;
         ensure!(
             (now - 60.0..=now + at_most).contains(&next),
@@ -270,26 +269,26 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
     };
     ensure!(breached(&cluster)? == "0");
 
-    // One byte of the backup is another one.
+    // Flip one byte of the backup.
     let base = base_of(&cluster, &id)?;
     let mut content = std::fs::read(&base)?;
     let middle = content.len() / 2;
     content[middle] ^= 1;
     std::fs::write(&base, content)?;
     let failed = wait_over(&cluster, "verifications", |run| run["failure"].is_string())?;
-    let why = failed["failure"].as_str().unwrap_or_default();
+    let message = failed["failure"].as_str().unwrap_or_default();
     ensure!(
-        why.starts_with("FAILED: ") && why.contains("base.tar.zst"),
+        message.starts_with("FAILED: ") && message.contains("base.tar.zst"),
         "{failed}"
     );
     set(&cluster, &["verify_schedule=off", "verification_age=1ms"])?;
     wait_over(&cluster, "verifications", |run| run["failure"].is_string())?;
-    let told = cluster.ctl(&["dr", "status"])?;
+    let dr_status = cluster.ctl(&["dr", "status"])?;
     let status = cluster.ctl(&["status"])?;
-    println!("{told}\n{status}");
-    for shown in [&told, &status] {
+    println!("{dr_status}\n{status}");
+    for shown in [&dr_status, &status] {
         ensure!(
-            shown.contains("NOT kept: verification-age since "),
+            shown.contains("BREACHED: verification-age since "),
             "{shown}"
         );
         ensure!(
@@ -306,7 +305,7 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
 
     a_hole_is_told(&cluster, &id)?;
 
-    // Nothing is left of the copies.
+    // No scratch copy is left.
     for member in &cluster.members {
         let scratch = member.state_dir().join("postgres/verify");
         if scratch.exists() {

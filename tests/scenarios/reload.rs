@@ -1,5 +1,5 @@
-//! A member's files are read again while clients write: in place, in one process, without an outage; and what will not
-//! do changes nothing.
+//! Reloading a member's files under load keeps the process and causes no outage. Invalid files
+//! change nothing.
 
 use std::path::Path;
 use std::process::Command;
@@ -48,7 +48,7 @@ fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()>
     let (pid, timeline) = (cluster.members[primary].daemon_pid()?, epoch()?);
     let writers = cluster.start_writers(2)?;
 
-    // By request: clusterd's own keys, and PostgreSQL's.
+    // Reload by request, with both clusterd keys and PostgreSQL parameters.
     let tags = "[[members]]";
     cluster.edit_config(
         primary,
@@ -67,33 +67,33 @@ fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()>
         }
     })?;
 
-    // By signal, as the unit's ExecReload does.
+    // Reload by signal, as the unit's ExecReload does.
     cluster.edit_config(primary, "site = \"east\"", "site = \"west\"")?;
     signal(cluster.members[primary].daemon_pid()?, Signal::SIGHUP)?;
     wait_site(&cluster, primary, "west")?;
 
-    // What will not do changes nothing, and is said.
+    // An invalid file is reported and changes nothing.
     cluster.edit_config(
         primary,
         "[tags.custom]\n",
         "[tags]\ncolour = [1]\n[tags.custom]\n",
     )?;
     let refused = cluster.ctl(&["reload", &name, "--yes"]);
-    let why = format!("{:#}", refused.expect_err("the file is wrong"));
-    ensure!(why.contains("colour"), "{why}");
+    let message = format!("{:#}", refused.expect_err("the file is wrong"));
+    ensure!(message.contains("colour"), "{message}");
     signal(cluster.members[primary].daemon_pid()?, Signal::SIGHUP)?;
     let log = cluster.members[primary].log();
     wait_until("the problem in the log", PATIENCE, || {
         let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-        match text.contains("nothing has changed, because the files will not do") {
+        match text.contains("invalid configuration; keeping the current one") {
             true => Ok(()),
             false => Err("not there".to_owned()),
         }
     })?;
     wait_site(&cluster, primary, "west")?;
 
-    ensure!(cluster.members[primary].daemon_pid()? == pid, "one process");
-    ensure!(epoch()? == timeline, "no failover");
+    ensure!(cluster.members[primary].daemon_pid()? == pid, "the daemon was restarted");
+    ensure!(epoch()? == timeline, "there was a failover");
     let user = cluster.login().user;
     let query = [
         "query",
@@ -110,11 +110,11 @@ fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()>
     ensure!(missing.is_empty(), "{missing:?}");
     ensure!(history.changes_of_primary() == 0);
     drop(session);
-    cluster.expect_error("the files will not do");
+    cluster.expect_error("SIGHUP: invalid configuration");
     cluster.finish()
 }
 
-/// An authority with its certificate, and what openssl signs with it.
+/// A certificate authority, operated with openssl.
 struct Authority<'a> {
     folder: &'a Path,
     name: &'a str,
@@ -144,11 +144,11 @@ impl Authority<'_> {
         Ok(authority)
     }
 
-    /// A key and a certificate for every member, under names that stay the same.
+    /// Issues a key and a certificate for every member, under fixed file names.
     fn sign(&self, cluster: &Cluster) -> Result<()> {
         for member in &cluster.members {
             let (name, address) = (&member.name, &member.host.address);
-            let (key, wish) = (format!("{name}.key"), format!("{name}.csr"));
+            let (key, csr) = (format!("{name}.key"), format!("{name}.csr"));
             let (subject, certificate) = (format!("/CN={name}"), format!("{name}.crt"));
             let new = [
                 "req",
@@ -158,13 +158,13 @@ impl Authority<'_> {
                 "ec_paramgen_curve:P-256",
                 "-nodes",
             ];
-            let with = ["-subj", &subject, "-keyout", &key, "-out", &wish];
+            let with = ["-subj", &subject, "-keyout", &key, "-out", &csr];
             self.openssl(&[&new[..], &with].concat())?;
             let names = self.folder.join("names");
             std::fs::write(&names, format!("subjectAltName=IP:{address}"))?;
             let (own, own_key) = (format!("{}.crt", self.name), format!("{}.key", self.name));
             let sign = [
-                "x509", "-req", "-days", "30", "-in", &wish, "-CA", &own, "-CAkey", &own_key,
+                "x509", "-req", "-days", "30", "-in", &csr, "-CA", &own, "-CAkey", &own_key,
             ];
             let with = ["-CAcreateserial", "-extfile", "names", "-out", &certificate];
             self.openssl(&[&sign[..], &with].concat())?;
@@ -175,7 +175,7 @@ impl Authority<'_> {
     }
 }
 
-/// Everything between members and to clients in TLS, and its authority replaced by another one while clients write.
+/// TLS between members and to clients, with the CA replaced under load.
 #[test]
 fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Result<()> {
     let mut cluster = Wanted::new("renewed").make()?;
@@ -211,7 +211,7 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
         );
         waited.map(drop).map_err(|error| format!("{error:#}"))
     })?;
-    // Who is signed by whom, as a client over HTTPS finds it.
+    // Which members an HTTPS client sees as signed by this CA.
     let is_signed_by = |name: &str| -> Result<Vec<bool>> {
         let asked = cluster.members.iter().map(|member| {
             let mut curl = cluster.clients.command(Path::new("curl"));
@@ -227,11 +227,11 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     ensure!(is_signed_by("new")? == [false; 3]);
     let primary = |cluster: &Cluster| ctl(cluster, &["dsn", "--role", "primary"]);
     let first = primary(&cluster)?;
-    let place = cluster
+    let index = cluster
         .members
         .iter()
         .position(|it| first.contains(&it.host.address));
-    cluster.sql(place.context("the primary")?, writer::TABLE)?;
+    cluster.sql(index.context("the primary")?, writer::TABLE)?;
     let writers = cluster.writers(&cluster.writer_options(2));
     let begun = std::time::Instant::now();
     trust(&["old", "new"])?;
@@ -243,7 +243,7 @@ fn certificates_and_their_authority_are_renewed_by_reloads_under_writes() -> Res
     println!("three reloads of three members: {:.1?}", begun.elapsed());
     ensure!(is_signed_by("new")? == [true; 3]);
     ensure!(is_signed_by("old")? == [false; 3]);
-    ensure!(primary(&cluster)? == first, "no failover");
+    ensure!(primary(&cluster)? == first, "there was a failover");
     let history = writers.stop();
     ensure!(history.changes_of_primary() == 0);
     let rows = history.rows.len();

@@ -1,4 +1,4 @@
-//! What operators ask for, through clusterctl.
+//! Operator requests through clusterctl.
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::member::POSTGRES_PORT;
@@ -56,13 +56,13 @@ fn reinit_clones_a_standby_anew() -> Result<()> {
     let cluster = Wanted::new("reinit").start()?;
     let primary = cluster.wait_primary(PATIENCE)?;
     let standby = (primary + 1) % 3;
-    let witness = cluster.members[standby].data_dir().join("old_copy");
-    std::fs::write(&witness, "a clone does not have this")?;
+    let marker = cluster.members[standby].data_dir().join("old_copy");
+    std::fs::write(&marker, "a clone does not have this")?;
     let replaced = cluster.members[standby].data_dir().with_extension("old-1");
     let name = cluster.members[standby].name.clone();
     cluster.ctl(&["reinit", &name, "--yes"])?;
     wait_until("a new copy", PATIENCE, || {
-        if witness.exists() {
+        if marker.exists() {
             Err("the old one".to_owned())
         } else {
             Ok(())
@@ -84,7 +84,7 @@ fn reinit_clones_a_standby_anew() -> Result<()> {
     cluster.finish()
 }
 
-/// The copy would take a quarter of an hour.
+/// At this rate a clone would take 15 minutes.
 #[test]
 fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
     let mut cluster = Wanted::new("given-up").make()?;
@@ -92,7 +92,7 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
         let slow = "[postgres]\nclone_rate_limit = \"32kB\"\n";
         cluster.edit_config(member, "[postgres]\n", slow)?;
     }
-    // The first copies are made at full speed.
+    // The initial clones run at full speed.
     let fast = |cluster: &Cluster, is_fast: bool| -> Result<()> {
         let (old, new) = match is_fast {
             true => ("\nclone_rate_limit", "\n#clone_rate_limit"),
@@ -116,7 +116,7 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
         let before = copying();
         let words = ["reinit", &name, "--yes", "--no-wait"];
         cluster.ctl(&[&words[..], more].concat())?;
-        wait_until("another copy alone", PATIENCE, || match copying() {
+        wait_until("only a new clone runs", PATIENCE, || match copying() {
             now if !now.is_empty() && now.iter().all(|pid| !before.contains(pid)) => Ok(now),
             now => Err(format!("{before:?}, then {now:?}")),
         })
@@ -130,7 +130,7 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
     let requests = status["requests"].as_array().context("requests")?;
     let open = requests.iter().filter(|it| it["is_open"] == true);
     let [open] = open.collect::<Vec<_>>()[..] else {
-        anyhow::bail!("not one is open: {requests:#?}");
+        anyhow::bail!("expected exactly one open request: {requests:#?}");
     };
     let id = open["id"].as_str().context("its id")?;
     cluster.ctl(&["cancel", id, "--yes"])?;
@@ -139,11 +139,11 @@ fn a_copy_under_way_is_given_up_for_another_one_or_taken_back() -> Result<()> {
         some => Err(format!("{some:?}")),
     })?;
     ensure!(cluster.wait_healthy(PATIENCE)? == primary);
-    ensure!(old.exists(), "the old copy goes on");
+    ensure!(old.exists(), "the old data directory was not kept");
     cluster.finish()
 }
 
-/// The primary is spared the work; a donor that does not let anybody copy costs one attempt.
+/// A `clonefrom` standby takes the load off the primary. An unreachable one costs one attempt.
 #[test]
 fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Result<()> {
     let cluster = Wanted::new("donor").start()?;
@@ -154,15 +154,15 @@ fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Re
     cluster.ctl(&[&set[..], &[&name(donor)]].concat())?;
     let log = |member: usize| std::fs::read_to_string(cluster.members[member].log());
     let cloned = |from: usize| -> Result<()> {
-        let told = format!("Clone {{ from: MemberName(\"{}\")", name(from)).replace('"', "\\\"");
-        let before = log(standby)?.matches(&told).count();
+        let pattern = format!("until the clone is complete ({}: ", name(from));
+        let before = log(standby)?.matches(&pattern).count();
         cluster.ctl(&["reinit", &name(standby), "--yes"])?;
-        let after = log(standby)?.matches(&told).count();
-        ensure!(after > before, "no attempt to clone {told}");
+        let after = log(standby)?.matches(&pattern).count();
+        ensure!(after > before, "no attempt to clone {pattern}");
         cluster.wait_healthy(PATIENCE)?;
         Ok(())
     };
-    // The first checkpoint of an epoch comes before a donor.
+    // A standby is used as the source only after the epoch's first checkpoint.
     wait_until("a clone of the donor", PATIENCE, || {
         cloned(donor).map_err(|error| format!("{error:#}"))
     })?;
@@ -170,11 +170,11 @@ fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Re
     cluster.members[standby].cut(&Cut::PeersPort(vec![address], POSTGRES_PORT))?;
     let old = cluster.members[standby].data_dir().join("old_copy");
     std::fs::write(&old, "a clone does not have this")?;
-    // It cannot be the donor's.
+    // This clone cannot come from the donor.
     cluster.ctl(&["reinit", &name(standby), "--yes"])?;
-    ensure!(!old.exists(), "the old copy");
+    ensure!(!old.exists(), "the standby was not re-cloned");
     ensure!(
-        log(standby)?.contains("could not reach the source"),
+        log(standby)?.contains("could not connect to the source server"),
         "the donor was not tried"
     );
     cluster.members[standby].heal()?;
@@ -182,8 +182,8 @@ fn a_standby_with_the_tag_is_cloned_from_and_the_primary_when_that_fails() -> Re
     cluster.finish()
 }
 
-/// The settings are the cluster's: any member takes a change, every member shows it, and an error
-/// through any of them changes nothing.
+/// Settings are cluster-wide: any member accepts a change, every member shows it, and a rejected
+/// change has no effect.
 #[test]
 fn settings_are_changed_through_any_member() -> Result<()> {
     let cluster = Wanted::new("settings").preset("fast").start()?;
@@ -193,8 +193,8 @@ fn settings_are_changed_through_any_member() -> Result<()> {
     };
     for (member, wanted) in [(0, 2), (1, 3), (2, 4)] {
         let k = format!("k={wanted}");
-        let why = format!("through {member}");
-        through(member, &["settings", "set", &k, "--yes", "--reason", &why])?;
+        let reason = format!("through {member}");
+        through(member, &["settings", "set", &k, "--yes", "--reason", &reason])?;
         for other in 0..3 {
             wait_until("the change everywhere", PATIENCE, || {
                 let shown = cluster
@@ -228,7 +228,7 @@ fn settings_are_changed_through_any_member() -> Result<()> {
         !history.contains("k=5") && !history.contains("-> 5"),
         "{history}"
     );
-    // The whole document, out and in again.
+    // Export and re-apply the whole document.
     let file = cluster.folder.join("settings.tsv");
     let document = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     ensure!(
@@ -257,8 +257,8 @@ fn settings_are_changed_through_any_member() -> Result<()> {
     cluster.finish()
 }
 
-/// Two of three databases are lost at once, with the votes of two witnesses left: what operators read
-/// before, after, and the command that they are given.
+/// Two of three databases fail at once while two witnesses keep the quorum. Checks the status
+/// before and after, and the suggested command.
 #[test]
 fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<()> {
     let mut cluster = Wanted::new("confirming").members(3, 2).start()?;
@@ -280,19 +280,19 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
         let live = seen["rules"].as_array().map_or(0, Vec::len);
         members == count && found["is_proven"] == true && live == 1
     };
-    let seen = until(&cluster, "two standbys confirm", &|seen| confirms(seen, 2))?;
+    let seen = until(&cluster, "two synchronous standbys", &|seen| confirms(seen, 2))?;
     let found = &seen["confirming"];
     ensure!(found["survivable_standbys"] == 1, "{found}");
     ensure!(found["survivable_with_primary"] == 0, "{found}");
     let [left, lost] = [(primary + 1) % 3, (primary + 2) % 3];
     let name = cluster.members[left].name.clone();
     cluster.ctl(&["settings", "set", "nosync=true", "--member", &name])?;
-    until(&cluster, "one confirms", &|seen| confirms(seen, 1))?;
-    // Each member hears of it in its own time.
-    wait_until("the screen says why", PATIENCE, || {
+    until(&cluster, "one synchronous standby", &|seen| confirms(seen, 1))?;
+    // Members apply the change at different times.
+    wait_until("status shows the reason", PATIENCE, || {
         let screen = cluster.status().map_err(|error| format!("{error:#}"))?;
-        let is_told = screen.contains("does not confirm: is tagged nosync");
-        if is_told { Ok(()) } else { Err(screen) }
+        let is_reported = screen.contains("not synchronous: is tagged nosync");
+        if is_reported { Ok(()) } else { Err(screen) }
     })?;
     wait_until("the primary knows its sync standby", PATIENCE, || {
         let roles = cluster
@@ -304,8 +304,8 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
 
     cluster.members[primary].kill_host()?;
     cluster.members[lost].kill_host()?;
-    // The command comes when the one that is left has sealed.
-    let seen = until(&cluster, "a word on both, and a command", &|seen| {
+    // The command is suggested once the surviving standby has sealed.
+    let seen = until(&cluster, "both missing members and a command", &|seen| {
         let missing = seen["blocked"]["missing"].as_array();
         missing.is_some_and(|all| all.len() == 2) && seen["blocked"]["command"].is_string()
     })?;
@@ -315,11 +315,11 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
     ensure!(command.starts_with(&expected), "{blocked}");
     let screen = cluster.ctl(&["status"])?;
     ensure!(screen.contains(&command), "{screen}");
-    wait_until("since when stands in the history", PATIENCE, || {
+    wait_until("the history records the missing members", PATIENCE, || {
         let history = cluster.ctl(&["history"]);
         match history.map_err(|error| format!("{error:#}"))? {
-            told if told.contains("members-missing") => Ok(()),
-            told => Err(told),
+            output if output.contains("members-missing") => Ok(()),
+            output => Err(output),
         }
     })?;
     cluster.ctl(&[
@@ -332,7 +332,7 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
     ])?;
     cluster.wait_other_primary(primary, PATIENCE)?;
     let history = cluster.ctl(&["history"])?;
-    for words in ["forced by ", "both are burnt", "behind 0/", " of epoch "] {
+    for words in ["forced by ", "both are burnt", "after 0/", " in epoch "] {
         ensure!(history.contains(words), "{words:?} is not in: {history}");
     }
     cluster.finish()

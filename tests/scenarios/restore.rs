@@ -1,4 +1,4 @@
-//! The whole running cluster put back to an earlier moment with `clusterctl restore`, confirmed or taken back:
+//! In-place restore of a running cluster with `clusterctl restore`, then confirmed or undone, as in
 //! docs/guides/backup.md.
 
 use std::time::Duration;
@@ -7,12 +7,13 @@ use anyhow::{Context, Result, ensure};
 use cluster_tests::host::Host;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// A backup, its WAL and a new primary take their time on a busy machine.
+/// Restoring a backup, replaying WAL and promoting are slow on a busy machine.
 const LONG: &str = "10min";
 
 const COUNT: &str = "SELECT count(*) || ' ' || coalesce(max(number), 0) FROM kept";
 
-/// Rows 1 to 100 in a backup, 101 to 200 behind it; the moment then; and a mistake.
+/// Writes rows 1 to 100 before a backup and 101 to 200 after it, then deletes some. Returns the
+/// time before the deletion.
 fn make_a_mistake(cluster: &Cluster) -> Result<String> {
     let primary = cluster.wait_primary(PATIENCE)?;
     cluster.sql(primary, "CREATE TABLE kept (number int PRIMARY KEY)")?;
@@ -20,18 +21,18 @@ fn make_a_mistake(cluster: &Cluster) -> Result<String> {
     cluster.ctl(&["backup", "create"])?;
     cluster.sql(primary, "INSERT INTO kept SELECT generate_series(101, 200)")?;
     let now = "SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00')";
-    let moment = cluster.sql(primary, now)?.into_iter().next();
-    let moment = moment.context("a moment")?;
+    let time = cluster.sql(primary, now)?.into_iter().next();
+    let time = time.context("no timestamp")?;
     cluster.sql(primary, "DELETE FROM kept WHERE number < 150")?;
     cluster.sql(primary, "INSERT INTO kept VALUES (1000)")?;
     cluster.wait_archived()?;
-    Ok(moment)
+    Ok(time)
 }
 
 fn wait_rows(cluster: &Cluster, rows: &str) -> Result<()> {
-    for (place, member) in cluster.members.iter().enumerate() {
+    for (index, member) in cluster.members.iter().enumerate() {
         let what = format!("{rows} on {}", member.name);
-        wait_until(&what, PATIENCE, || match cluster.sql(place, COUNT) {
+        wait_until(&what, PATIENCE, || match cluster.sql(index, COUNT) {
             Ok(found) if found == [rows] => Ok(()),
             other => Err(format!("{other:?}")),
         })?;
@@ -39,7 +40,7 @@ fn wait_rows(cluster: &Cluster, rows: &str) -> Result<()> {
     Ok(())
 }
 
-/// What lies beside the data directories and is no other kept copy.
+/// The directories that a restore has left next to the data directories.
 fn kept_beside(cluster: &Cluster) -> Vec<String> {
     let all = cluster.members.iter().flat_map(|member| {
         let beside = member.data_dir().parent().map(std::fs::read_dir);
@@ -60,18 +61,18 @@ fn audit(cluster: &Cluster) -> Result<()> {
         .clients
         .command_as_postgres(&cluster.backup_program());
     command.args(["audit", "--repository"]).arg(repository);
-    let said = Host::run(command)?;
-    ensure!(said.starts_with("Every moment since"), "{said}");
+    let output = Host::run(command)?;
+    ensure!(output.starts_with("Point-in-time recovery is possible"), "{output}");
     Ok(())
 }
 
 #[test]
 fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
     let mut cluster = Wanted::new("put-back").repository().start()?;
-    let moment = make_a_mistake(&cluster)?;
+    let time = make_a_mistake(&cluster)?;
 
-    // Nothing is touched by a look, nor by a target that is nowhere.
-    let plan = cluster.ctl(&["restore", "--to", &moment, "--dry-run"])?;
+    // Neither a dry run nor an unreachable target changes anything.
+    let plan = cluster.ctl(&["restore", "--to", &time, "--dry-run"])?;
     println!("{plan}");
     ensure!(plan.contains("Nothing was changed"), "{plan}");
     for nowhere in [
@@ -84,26 +85,26 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
         println!("{nowhere:?}: {refused:#}");
     }
     let status = cluster.ctl(&["restore", "status"])?;
-    ensure!(status.contains("never restored"), "{status}");
+    ensure!(status.contains("has never been restored"), "{status}");
     ensure!(cluster.sql(cluster.wait_primary(PATIENCE)?, COUNT)? == ["52 1000"]);
 
     let reason = ["--reason", "a DELETE too many", "--timeout", LONG];
-    let restore = ["restore", "--yes", "--to", &moment];
-    let said = cluster.ctl(&[&restore[..], &reason].concat())?;
-    println!("{said}");
-    ensure!(said.contains("a DELETE too many"), "{said}");
+    let restore = ["restore", "--yes", "--to", &time];
+    let output = cluster.ctl(&[&restore[..], &reason].concat())?;
+    println!("{output}");
+    ensure!(output.contains("a DELETE too many"), "{output}");
     let primary = cluster.wait_healthy(PATIENCE * 2)?;
     wait_rows(&cluster, "200 200")?;
     let aside = kept_beside(&cluster);
     ensure!(aside.len() == 3, "{aside:?}");
 
-    // It is a cluster like any other: writes, a backup, no hole in the archive.
+    // The restored cluster works normally: writes, a backup, and no gap in the archive.
     cluster.sql(primary, "INSERT INTO kept VALUES (201)")?;
     cluster.ctl(&["backup", "create"])?;
     cluster.wait_archived()?;
     audit(&cluster)?;
     cluster.ctl(&["restore", "confirm", "--yes"])?;
-    wait_until("what was before to be removed", PATIENCE, || {
+    wait_until("the pre-restore data directories are removed", PATIENCE, || {
         let aside = kept_beside(&cluster);
         match aside.is_empty() {
             true => Ok(()),
@@ -130,8 +131,8 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
 #[test]
 fn a_restore_is_taken_back_with_everything_that_was_there_before() -> Result<()> {
     let cluster = Wanted::new("taken-back").repository().start()?;
-    let moment = make_a_mistake(&cluster)?;
-    let restore = ["restore", "--yes", "--to", &moment, "--timeout", LONG];
+    let time = make_a_mistake(&cluster)?;
+    let restore = ["restore", "--yes", "--to", &time, "--timeout", LONG];
     cluster.ctl(&restore)?;
     let primary = cluster.wait_primary(PATIENCE)?;
     cluster.sql(primary, "INSERT INTO kept VALUES (201)")?;
@@ -147,9 +148,9 @@ fn a_restore_is_taken_back_with_everything_that_was_there_before() -> Result<()>
     cluster.wait_archived()?;
     audit(&cluster)?;
     let again = cluster.ctl(&["restore", "confirm", "--yes"]);
-    ensure!(again.is_err(), "what was taken back was confirmed");
+    ensure!(again.is_err(), "an undone restore was confirmed");
 
-    // And once more: both generations before are in the archive, and neither is in the way.
+    // Restore again: both earlier histories are in the archive, and neither interferes.
     cluster.ctl(&restore)?;
     cluster.wait_healthy(PATIENCE * 2)?;
     wait_rows(&cluster, "200 200")?;
@@ -159,22 +160,22 @@ fn a_restore_is_taken_back_with_everything_that_was_there_before() -> Result<()>
 #[test]
 fn a_restore_goes_on_whichever_daemon_dies_in_it() -> Result<()> {
     let mut cluster = Wanted::new("put-back-killed").repository().start()?;
-    let moment = make_a_mistake(&cluster)?;
-    let restore = ["restore", "--yes", "--to", &moment, "--no-wait"];
-    let said = cluster.ctl(&restore)?;
-    println!("{said}");
-    // Every daemon dies at another moment of it: while the copy is made, when it takes its place, and later.
-    for place in 0..cluster.members.len() {
+    let time = make_a_mistake(&cluster)?;
+    let restore = ["restore", "--yes", "--to", &time, "--no-wait"];
+    let output = cluster.ctl(&restore)?;
+    println!("{output}");
+    // Each daemon dies in a different phase: during the copy, during the swap, and later.
+    for index in 0..cluster.members.len() {
         std::thread::sleep(Duration::from_millis(2500));
         println!("{}", cluster.ctl(&["restore", "status"])?);
-        cluster.members[place].kill_daemon()?;
-        cluster.members[place].start()?;
+        cluster.members[index].kill_daemon()?;
+        cluster.members[index].start()?;
     }
     wait_until(
         "the restored cluster to be open",
         PATIENCE * 4,
         || match cluster.ctl(&["restore", "status"]) {
-            Ok(said) if said.contains(": open") => Ok(()),
+            Ok(output) if output.contains(": open") => Ok(()),
             other => Err(format!("{other:?}")),
         },
     )?;

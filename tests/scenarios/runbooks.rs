@@ -1,4 +1,5 @@
-//! Runbooks as they are written: docs/runbooks/corrupt-member.md, lost-encryption-key.md and ransomed-repository.md.
+//! Follows the runbooks corrupt-member.md, lost-encryption-key.md and ransomed-repository.md in
+//! docs/runbooks.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -9,23 +10,23 @@ use cluster_tests::cluster::write_private;
 use cluster_tests::member::give_to_postgres;
 use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, wait_until};
 
-/// `clusterd-backup`, as PostgreSQL's user: whether it ended well, and all it said.
+/// Runs `clusterd-backup` as the PostgreSQL user. Returns whether it succeeded, and all its output.
 fn tool(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String)> {
     let program = cluster.backup_program();
     let mut command = cluster.clients.command_as_postgres(&program);
-    let said = orphans::output(command.args(arguments))?;
-    let text = String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).into_owned();
-    Ok((said.status.success(), text))
+    let output = orphans::output(command.args(arguments))?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    Ok((output.status.success(), text))
 }
 
 fn done(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     match tool(cluster, arguments)? {
-        (true, said) => Ok(said),
-        (false, said) => bail!("{arguments:?}: {said}"),
+        (true, output) => Ok(output),
+        (false, output) => bail!("{arguments:?}: {output}"),
     }
 }
 
-/// A folder that PostgreSQL's user may write into.
+/// Creates a directory that the PostgreSQL user can write to.
 fn folder(cluster: &Cluster, name: &str) -> Result<PathBuf> {
     let folder = cluster.folder.join(name);
     fs::create_dir(&folder)?;
@@ -33,7 +34,7 @@ fn folder(cluster: &Cluster, name: &str) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Every member's file with other words, and its daemon started with that.
+/// Replaces text in every member's config file and restarts its daemon.
 fn reconfigure(cluster: &mut Cluster, from: &str, to: &str) -> Result<()> {
     for member in &mut cluster.members {
         let file = member.config_file();
@@ -49,9 +50,10 @@ fn path(path: &Path) -> Result<&str> {
     path.to_str().context("a path")
 }
 
-/// One table's first page on one member, as a bad disk leaves it.
+/// Corrupts the first page of a table on one member.
 fn damage(cluster: &Cluster, member: usize) -> Result<()> {
-    // On the disk, and in nobody's memory after the next start; a standby writes when it has replayed a checkpoint.
+    // Flush the page, so that the restart reads it from disk. A standby flushes only after
+    // replaying a checkpoint.
     let primary = cluster.wait_healthy(PATIENCE)?;
     cluster.sql(primary, "CHECKPOINT")?;
     let is_replayed =
@@ -63,9 +65,9 @@ fn damage(cluster: &Cluster, member: usize) -> Result<()> {
         }
     })?;
     cluster.sql(member, "CHECKPOINT")?;
-    let place = cluster.sql(member, "SELECT pg_relation_filepath('kept')")?;
-    let place = cluster.members[member].data_dir().join(&place[0]);
-    let file = fs::OpenOptions::new().write(true).open(place)?;
+    let relation = cluster.sql(member, "SELECT pg_relation_filepath('kept')")?;
+    let relation = cluster.members[member].data_dir().join(&relation[0]);
+    let file = fs::OpenOptions::new().write(true).open(relation)?;
     file.write_all_at(&[0x5a; 512], 2048)?;
     file.sync_all()?;
     let name = cluster.members[member].name.clone();
@@ -103,7 +105,7 @@ fn a_member_with_a_damaged_page_is_cloned_anew_the_primary_after_a_switchover() 
     cluster.ctl(&["reinit", &name(standby), "--yes"])?;
     ensure!(
         cluster.wait_healthy(PATIENCE)? == primary,
-        "another primary"
+        "the primary changed"
     );
     wait_whole(&cluster)?;
 
@@ -113,18 +115,18 @@ fn a_member_with_a_damaged_page_is_cloned_anew_the_primary_after_a_switchover() 
     cluster.ctl(&["reinit", &name(primary), "--yes"])?;
     ensure!(
         cluster.wait_healthy(PATIENCE)? == standby,
-        "another primary"
+        "the primary changed"
     );
     wait_whole(&cluster)?;
     cluster.finish()
 }
 
-/// A new pair in a new file: the public half.
+/// Generates a key pair in a new file and returns the public key.
 fn key(cluster: &Cluster, file: &Path) -> Result<String> {
-    let said = done(cluster, &["key", "generate", path(file)?])?;
-    let mut words = said.split_whitespace();
+    let output = done(cluster, &["key", "generate", path(file)?])?;
+    let mut words = output.split_whitespace();
     let found = words.find(|word| word.starts_with("age1"));
-    Ok(found.context(said.clone())?.to_owned())
+    Ok(found.context(output.clone())?.to_owned())
 }
 
 #[test]
@@ -164,10 +166,10 @@ fn a_lost_key_is_replaced_by_what_another_opens_and_by_a_new_one_when_none_does(
     cluster.wait_archived()?;
     fs::remove_file(&lost)?;
 
-    // Another recipient's key opens everything.
+    // Another recipient's key decrypts everything.
     let new_half = key(&cluster, &new)?;
-    let (is_opened, said) = check(&cluster, &new)?;
-    ensure!(!is_opened, "{said}");
+    let (is_opened, output) = check(&cluster, &new)?;
+    ensure!(!is_opened, "{output}");
     let add = |cluster: &Cluster| {
         let arguments = ["key", "add", "--repository", &repository, "--identity"];
         let more = [path(&other)?, "--recipient", &new_half];
@@ -179,10 +181,10 @@ fn a_lost_key_is_replaced_by_what_another_opens_and_by_a_new_one_when_none_does(
     cluster.ctl(&["backup", "create"])?;
     cluster.wait_archived()?;
     add(&cluster)?;
-    let (is_good, said) = verify(&cluster, &new)?;
-    ensure!(is_good, "{said}");
+    let (is_good, output) = verify(&cluster, &new)?;
+    ensure!(is_good, "{output}");
 
-    // No key opens it.
+    // No key is left that decrypts the repository.
     fs::remove_file(&other)?;
     fs::remove_file(&new)?;
     let last = keys.join("last");
@@ -195,12 +197,12 @@ fn a_lost_key_is_replaced_by_what_another_opens_and_by_a_new_one_when_none_does(
     )?;
     cluster.ctl(&["backup", "create"])?;
     cluster.wait_archived()?;
-    let (is_good, said) = verify(&cluster, &last)?;
-    ensure!(is_good, "{said}");
+    let (is_good, output) = verify(&cluster, &last)?;
+    ensure!(is_good, "{output}");
     cluster.finish()
 }
 
-/// The files below a folder that end so.
+/// The files below a directory with this suffix.
 fn files(folder: &Path, ending: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -227,7 +229,8 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
         "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS it",
     )?;
     cluster.ctl(&["backup", "create"])?;
-    // The newest may still be under way when one looks, so a hole is one only behind some more.
+    // The newest segments may still be uploading during an audit, so a gap counts only if several
+    // more follow it.
     for _ in 0..12 {
         cluster.sql(primary, "INSERT INTO kept VALUES (0)")?;
         cluster.sql(primary, "SELECT pg_switch_wal()::text")?;
@@ -235,7 +238,7 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
     cluster.wait_archived()?;
     let old = cluster.repository();
     let old_name = path(&old)?.to_owned();
-    // Somebody encrypts the base backup and deletes WAL.
+    // An attacker encrypts the base backup and deletes WAL.
     let base = files(&old, ".tar.zst")?;
     let base = base.first().context("a base backup")?;
     let was = fs::read(base)?;
@@ -250,7 +253,7 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
     let deleted_was = fs::read(&deleted)?;
     fs::remove_file(&deleted)?;
 
-    // Step 1 and 2: a second repository at once.
+    // Steps 1 and 2: switch to a second repository immediately.
     cluster.ctl(&["settings", "set", "prune_schedule=off", "--yes"])?;
     let new = folder(&cluster, "repository-2")?;
     let words = format!("repository = \"{old_name}\"");
@@ -263,26 +266,26 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
         cluster.ctl(&["reload", &member.name, "--yes"])?;
     }
     let stored = cluster.ctl(&["backup", "create"])?;
-    ensure!(stored.contains("is stored"), "{stored}");
+    ensure!(stored.contains(" completed ("), "{stored}");
     cluster.wait_archived()?;
     let audited = done(&cluster, &["audit", "--repository", path(&new)?])?;
-    ensure!(audited.starts_with("Every moment since"), "{audited}");
+    ensure!(audited.starts_with("Point-in-time recovery is possible"), "{audited}");
     cluster.ctl(&["dr", "status"])?;
 
-    // Step 3: what is the old one worth?
+    // Step 3: assess the old repository.
     done(&cluster, &["list", "--repository", &old_name])?;
-    let (is_whole, said) = tool(&cluster, &["audit", "--repository", &old_name])?;
-    ensure!(!is_whole, "nothing is missing? {said}");
+    let (is_whole, output) = tool(&cluster, &["audit", "--repository", &old_name])?;
+    ensure!(!is_whole, "the audit found no gap: {output}");
     let verify = ["verify", "--repository", &old_name, "--level", "archive"];
-    let (is_good, said) = tool(&cluster, &verify)?;
-    ensure!(!is_good && said.contains("base.tar"), "{said}");
+    let (is_good, output) = tool(&cluster, &verify)?;
+    ensure!(!is_good && output.contains("base.tar"), "{output}");
 
-    // Step 4: the store's older versions, under the same names.
+    // Step 4: restore the object store's earlier versions under the same names.
     fs::write(base, was)?;
     fs::write(&deleted, deleted_was)?;
     give_to_postgres(&deleted)?;
     let audited = done(&cluster, &["audit", "--repository", &old_name])?;
-    ensure!(audited.starts_with("Every moment since"), "{audited}");
+    ensure!(audited.starts_with("Point-in-time recovery is possible"), "{audited}");
     done(&cluster, &verify)?;
     cluster.finish()
 }

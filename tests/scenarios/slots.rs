@@ -1,4 +1,4 @@
-//! Permanent slots: consumers go on after the primary is lost, with every change and with none that is not there.
+//! Permanent slots: after a failover, consumers receive every surviving change and no lost one.
 
 use std::collections::BTreeSet;
 
@@ -6,14 +6,14 @@ use anyhow::{Result, ensure};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 use serde_json::Value;
 
-/// Somebody who is told of every row of table `t`.
+/// A logical decoding consumer of table `t`.
 #[derive(Default)]
 struct Consumer {
     rows: BTreeSet<u64>,
 }
 
 impl Consumer {
-    /// Takes changes, all or so many; what the server keeps for it moves on.
+    /// Consumes all changes, or at most `most`, which advances the slot.
     fn take(&mut self, cluster: &Cluster, member: usize, most: Option<u32>) -> Result<()> {
         let most = most.map_or_else(|| "NULL".to_owned(), |most| most.to_string());
         let ask = format!("SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, {most})");
@@ -33,7 +33,7 @@ fn insert(cluster: &Cluster, member: usize, rows: u32) -> Result<()> {
     Ok(())
 }
 
-/// Members on which the consumers of both slots could go on.
+/// The number of members on which both slots are usable.
 fn ready(cluster: &Cluster) -> Result<usize> {
     let status: Value = serde_json::from_str(&cluster.ctl(&["status", "-o", "json"])?)?;
     let is_ready = |member: &&Value| {
@@ -45,7 +45,8 @@ fn ready(cluster: &Cluster) -> Result<usize> {
     Ok(members.filter(is_ready).count())
 }
 
-/// Before PostgreSQL 17 standbys read slots when they start; whether any waits for that.
+/// Before PostgreSQL 17, standbys load slots only at startup. Restarts those that wait for it, and
+/// returns whether any did.
 fn begin_with_slots(cluster: &Cluster) -> Result<bool> {
     let waits = cluster.ctl(&["list", "--extended"])?.contains("slots.cdc");
     if waits {
@@ -54,16 +55,16 @@ fn begin_with_slots(cluster: &Cluster) -> Result<bool> {
     Ok(waits)
 }
 
-/// Copies are whole once the consumer has moved on beyond what a standby has.
+/// Slot copies are usable once the consumer has advanced past the standby's position.
 fn wait_ready(cluster: &Cluster, primary: usize, consumer: &mut Consumer) -> Result<()> {
     wait_until("every member has both slots", 2 * PATIENCE, || {
-        let mut look = || -> Result<usize> {
+        let mut poll = || -> Result<usize> {
             insert(cluster, primary, 1)?;
             consumer.take(cluster, primary, None)?;
             begin_with_slots(cluster)?;
             ready(cluster)
         };
-        match look().map_err(|error| format!("{error:#}"))? {
+        match poll().map_err(|error| format!("{error:#}"))? {
             3 => Ok(()),
             members => Err(format!("{members} members have")),
         }
@@ -75,7 +76,7 @@ fn consumers_of_permanent_slots_go_on_when_the_primary_is_lost() -> Result<()> {
     consumers_go_on(17)
 }
 
-/// There PostgreSQL copies no logical slots to standbys.
+/// These versions do not synchronize logical slots to standbys.
 #[test]
 fn consumers_go_on_before_postgresql_17_too() -> Result<()> {
     consumers_go_on(15)
@@ -128,7 +129,7 @@ fn consumers_go_on(major: u32) -> Result<()> {
         consumer.rows.difference(&rows).collect::<Vec<_>>()
     );
 
-    // What the old primary has left makes room for copies.
+    // The old primary's leftover slots are replaced by copies.
     cluster.members[old].start()?;
     cluster.wait_healthy(2 * PATIENCE)?;
     wait_ready(&cluster, new, &mut consumer)?;
@@ -153,16 +154,16 @@ fn a_logical_slot_is_refused_where_a_failover_would_lose_it() -> Result<()> {
         "set",
         "slots.cdc=logical postgres test_decoding",
     ];
-    let said = match cluster.ctl(&ask) {
+    let output = match cluster.ctl(&ask) {
         Ok(text) => text,
         Err(error) => format!("{error:#}"),
     };
-    ensure!(said.contains("needs wal_level = logical"), "{said}");
+    ensure!(output.contains("requires wal_level = logical"), "{output}");
     let ask = ["settings", "set", "primary.parameters.max_connections=150"];
-    let said = match cluster.ctl(&ask) {
+    let output = match cluster.ctl(&ask) {
         Ok(text) => text,
         Err(error) => format!("{error:#}"),
     };
-    ensure!(said.contains("every server starts as a standby"), "{said}");
+    ensure!(output.contains("every server starts as a standby"), "{output}");
     cluster.finish()
 }

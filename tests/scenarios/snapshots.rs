@@ -1,5 +1,5 @@
-//! Snapshots: a whole cluster as one file, taken under writes, and back on empty hosts; and everything that
-//! may go wrong on the way.
+//! Snapshots: a whole cluster as one file, taken under load and restored on empty hosts, and their
+//! failure modes.
 
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +17,7 @@ use cluster_tests::{Cluster, PATIENCE, Wanted, orphans, programs, sql, wait_unti
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-/// A table, and in the same transaction how many rows it has: equal in every consistent copy.
+/// A table and its row count, updated in one transaction, so they agree in every consistent copy.
 const TABLES: &str = "CREATE TABLE kept (number bigint PRIMARY KEY); CREATE TABLE total (n bigint); \
      INSERT INTO total VALUES (0)";
 const ONE_MORE: &str =
@@ -25,7 +25,7 @@ const ONE_MORE: &str =
 const COUNTS: &str =
     "SELECT count(*) || ' ' || coalesce(max(number), 0) || ' ' || (SELECT n FROM total) FROM kept";
 
-/// Rows that are written one after the other until told to end.
+/// A writer that inserts rows until it is stopped.
 struct Writing {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -65,7 +65,7 @@ impl Writing {
     }
 }
 
-/// Files and programs that outlive a cluster, where user postgres may use them.
+/// A directory for files and binaries that outlive a cluster, accessible to user postgres.
 struct Luggage {
     place: tempfile::TempDir,
 }
@@ -86,7 +86,7 @@ impl Luggage {
         self.place.path().join(name)
     }
 
-    /// As a user would: `clusterctl snapshot restore FILE --into …`.
+    /// Runs `clusterctl snapshot restore FILE --into …` as a user would.
     fn restore(&self, cluster: &Cluster, file: &Path, into: &Path) -> Command {
         let mut command = cluster
             .clients
@@ -107,19 +107,19 @@ fn flipped(file: &Path, to: &Path) -> Result<()> {
 }
 
 fn create(cluster: &Cluster, more: &[&str]) -> Result<String> {
-    let said = cluster.ctl(&[&["snapshot", "create"], more].concat())?;
-    let uuid = said.lines().find_map(|line| line.strip_prefix("uuid = "));
-    let uuid = uuid.with_context(|| said.clone())?.to_owned();
-    ensure!(said.contains("\nstatus = processing\n"), "{said}");
+    let output = cluster.ctl(&[&["snapshot", "create"], more].concat())?;
+    let uuid = output.lines().find_map(|line| line.strip_prefix("uuid = "));
+    let uuid = uuid.with_context(|| output.clone())?.to_owned();
+    ensure!(output.contains("\nstatus = processing\n"), "{output}");
     Ok(uuid)
 }
 
 fn status(cluster: &Cluster, uuid: &str) -> Result<Value> {
-    let said = cluster.ctl(&["snapshot", "status", uuid, "-o", "json"])?;
-    Ok(serde_json::from_str(&said)?)
+    let output = cluster.ctl(&["snapshot", "status", uuid, "-o", "json"])?;
+    Ok(serde_json::from_str(&output)?)
 }
 
-/// Waits until it is no longer under way; how it stands.
+/// Waits until the snapshot is no longer processing, and returns its status.
 fn ended(cluster: &Cluster, uuid: &str) -> Result<Value> {
     wait_until("the snapshot's end", 2 * PATIENCE, || {
         let found = status(cluster, uuid).map_err(|error| format!("{error:#}"))?;
@@ -130,7 +130,7 @@ fn ended(cluster: &Cluster, uuid: &str) -> Result<Value> {
     })
 }
 
-/// `member -> (status, reason)`.
+/// A member's status and reason in a snapshot.
 fn part(status: &Value, member: &str) -> (String, String) {
     let all = status["members"].as_array().cloned().unwrap_or_default();
     let found = all.into_iter().find(|it| it["name"] == member);
@@ -157,32 +157,32 @@ fn wait_consistent(cluster: &Cluster) -> Result<Value> {
 
 fn failing(command: Command) -> Result<(Option<i32>, String)> {
     let mut command = command;
-    // It becomes `clusterd-backup`, which is also what orphans are called.
+    // It execs `clusterd-backup`, a name that the orphan reaper also matches.
     let answer = orphans::output(command.stdin(Stdio::null()))?;
-    let said = [answer.stdout, answer.stderr].concat();
+    let output = [answer.stdout, answer.stderr].concat();
     ensure!(
         !answer.status.success(),
         "it did not fail: {}",
-        String::from_utf8_lossy(&said)
+        String::from_utf8_lossy(&output)
     );
     Ok((
         answer.status.code(),
-        String::from_utf8_lossy(&said).into_owned(),
+        String::from_utf8_lossy(&output).into_owned(),
     ))
 }
 
-/// From three members with writes to one file, and from that to three empty hosts.
+/// From three members under load to one file, and from that file to three empty hosts.
 #[test]
 fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()> {
-    let luggage = Luggage::new()?;
+    let staging = Luggage::new()?;
     let old = Wanted::new("snapshot").repository().start()?;
     old.ctl(&["settings", "set", "zones.m1=east", "zones.m2=west", "--yes"])?;
     let writing = Writing::begin(&old)?;
     let before = writing.acknowledged();
     let uuid = create(&old, &["--plain"])?;
     let tar = format!("/snapshot/{uuid}.tar");
-    // As long as it is under way there is no file.
-    let mut looks = 0;
+    // There is no file while the snapshot is processing.
+    let mut polls = 0;
     let done = wait_until("it is complete", 2 * PATIENCE, || {
         let asked = || -> Result<(u16, Value)> {
             let answer = old.send(0, "GET", &tar, "")?;
@@ -191,7 +191,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
         let (code, found) = asked().map_err(|error| format!("{error:#}"))?;
         match found["status"].as_str() {
             Some("processing") if code == 404 => {
-                looks += 1;
+                polls += 1;
                 Err(found.to_string())
             }
             Some("processing") => Ok(Err(anyhow::anyhow!("{code} while it was under way"))),
@@ -199,13 +199,13 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
         }
     })??;
     ensure!(
-        looks > 0,
-        "it was never seen under way: the 404 is not shown"
+        polls > 0,
+        "inconclusive: the snapshot was never seen processing"
     );
     let after = writing.acknowledged();
     ensure!(
         after > before,
-        "nothing was written meanwhile: this shows little"
+        "inconclusive: nothing was written meanwhile"
     );
     println!("{done:#}");
     for member in ["m1", "m2", "m3"] {
@@ -222,13 +222,13 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     );
     let bytes = done["file"]["bytes"].as_u64().context("its size")?;
 
-    // HTTP: the file for the token only; who does not have it sends on.
-    for (place, member) in old.members.iter().enumerate() {
-        let open = old.get(place, &tar)?;
+    // Over HTTP the file needs the token, and members that do not hold it redirect.
+    for (index, member) in old.members.iter().enumerate() {
+        let open = old.get(index, &tar)?;
         ensure!(open.status == 401, "{}: {}", member.name, open.status);
-        let known = old.get(place, &format!("/snapshot/{uuid}"))?;
+        let known = old.get(index, &format!("/snapshot/{uuid}"))?;
         ensure!(known.json()["status"] == "completed", "{}", known.body);
-        let head = old.send(place, "HEAD", &tar, "")?;
+        let head = old.send(index, "HEAD", &tar, "")?;
         let wanted = match member.name == holder {
             true => format!("content-length: {bytes}"),
             false => format!("/snapshot/{uuid}.tar"),
@@ -240,16 +240,16 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
             head.head
         );
     }
-    let file = luggage.path("snapshot.tar");
+    let file = staging.path("snapshot.tar");
     let mut download = old.ctl_command(&["snapshot", "download", &uuid])?;
     let answer = download
         .stdout(File::create(&file)?)
         .stderr(Stdio::piped())
         .output()?;
-    let said = String::from_utf8_lossy(&answer.stderr).into_owned();
+    let output = String::from_utf8_lossy(&answer.stderr).into_owned();
     ensure!(
-        said.trim() == format!("Downloaded {bytes} bytes successfully"),
-        "{said}"
+        output.trim() == format!("Downloaded {bytes} bytes successfully"),
+        "{output}"
     );
     ensure!(std::fs::metadata(&file)?.len() == bytes);
     let clusters: Value = serde_json::from_str(&old.ctl(&["status", "-o", "json"])?)?;
@@ -257,53 +257,53 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     let repository = old.repository();
     old.finish()?;
 
-    // Three hosts that hold nothing.
+    // Three empty hosts.
     let more = format!(
         "\n[backup]\nrepository = \"{}\"\nbinary = \"{}\"\n",
         repository.display(),
-        luggage.path("clusterd-backup").display()
+        staging.path("clusterd-backup").display()
     );
     let mut new = Wanted::new("restored").config(&more).make()?;
     let into = new.members[1].data_dir();
-    let (bad, cut) = (luggage.path("flipped.tar"), luggage.path("cut.tar"));
+    let (bad, cut) = (staging.path("flipped.tar"), staging.path("cut.tar"));
     flipped(&file, &bad)?;
     std::fs::copy(&file, &cut)?;
     File::options().write(true).open(&cut)?.set_len(bytes / 3)?;
     let nothing = fingerprint(&new.members[1].volume())?;
     for wrong in [&bad, &cut] {
-        let (code, said) = failing(luggage.restore(&new, wrong, &into))?;
-        println!("{said}");
+        let (code, output) = failing(staging.restore(&new, wrong, &into))?;
+        println!("{output}");
         ensure!(
-            code == Some(3) && said.contains("is damaged"),
-            "{code:?} {said}"
+            code == Some(3) && output.contains("is damaged"),
+            "{code:?} {output}"
         );
     }
-    let full = luggage.path("full");
+    let full = staging.path("full");
     std::fs::create_dir(&full)?;
     std::fs::write(full.join("mine"), "mine")?;
     give_to_postgres(&full)?;
-    let (code, said) = failing(luggage.restore(&new, &file, &full))?;
+    let (code, output) = failing(staging.restore(&new, &file, &full))?;
     ensure!(
-        code == Some(3) && said.contains("is not empty"),
-        "{code:?} {said}"
+        code == Some(3) && output.contains("is not empty"),
+        "{code:?} {output}"
     );
-    let mut as_root = Command::new(luggage.path("clusterctl"));
+    let mut as_root = Command::new(staging.path("clusterctl"));
     as_root.args(["snapshot", "restore"]).arg(&file);
     as_root.args(["--bin-dir", "/nowhere", "--into"]).arg(&into);
-    let (code, said) = failing(as_root)?;
+    let (code, output) = failing(as_root)?;
     ensure!(
-        code == Some(3) && said.contains("not as root"),
-        "{code:?} {said}"
+        code == Some(3) && output.contains("not as root"),
+        "{code:?} {output}"
     );
     ensure!(
         fingerprint(&new.members[1].volume())? == nothing,
         "something was touched"
     );
 
-    let said = Host::run(luggage.restore(&new, &file, &into))?;
-    println!("{said}");
-    ensure!(said.contains("every file is as it was copied"), "{said}");
-    ensure!(said.contains(&repository.display().to_string()), "{said}");
+    let output = Host::run(staging.restore(&new, &file, &into))?;
+    println!("{output}");
+    ensure!(output.contains("all files match the backup manifest"), "{output}");
+    ensure!(output.contains(&repository.display().to_string()), "{output}");
     // The cluster's own roles get the passwords of the new config files.
     for member in &new.members {
         let text = std::fs::read_to_string(member.config_file())?;
@@ -321,10 +321,10 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
         seen["members"].as_array().map(Vec::len) == Some(3),
         "{seen}"
     );
-    // The count that the snapshot recorded is the count there is, on every member.
+    // On every member, the row count equals the count recorded in the snapshot.
     let mut counts = Vec::new();
-    for place in 0..3 {
-        counts.extend(new.sql(place, COUNTS)?);
+    for index in 0..3 {
+        counts.extend(new.sql(index, COUNTS)?);
     }
     println!("{before} acknowledged before, {after} after; count, max, recorded: {counts:?}");
     let numbers: Vec<u64> = counts[0]
@@ -336,7 +336,7 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     };
     ensure!(counts.iter().all(|it| *it == counts[0]), "{counts:?}");
     ensure!(count == max && count == recorded, "{counts:?}");
-    // One may have been on its way when the counter was read.
+    // One commit may have been in flight when the counter was read.
     ensure!(
         (before..=after + 1).contains(&count),
         "{count}: not {before} to {after}"
@@ -360,25 +360,25 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     let history = new.ctl(&["history"])?;
     ensure!(history.contains("restored"), "{history}");
 
-    // It writes, and never into the old cluster's archive.
+    // The new cluster accepts writes but never archives to the old cluster's repository.
     let primary = new.wait_primary(PATIENCE)?;
     new.sql(primary, ONE_MORE)?;
     new.sql(primary, "SELECT pg_switch_wal()")?;
     let refused = new.ctl(&["backup", "create"]);
-    let why = format!("{:#}", refused.expect_err("the old cluster's repository"));
-    ensure!(why.contains("give this one another"), "{why}");
-    wait_until("status says so", PATIENCE, || {
-        let said = new.status().map_err(|error| error.to_string())?;
-        match said.contains("FAILS for") && said.contains("give this one another") {
+    let message = format!("{:#}", refused.expect_err("the old cluster's repository"));
+    ensure!(message.contains("configure a different [backup] repository"), "{message}");
+    wait_until("status reports the failure", PATIENCE, || {
+        let output = new.status().map_err(|error| error.to_string())?;
+        match output.contains("FAILING for") && output.contains("configure a different [backup] repository") {
             true => Ok(()),
-            false => Err(said),
+            false => Err(output),
         }
     })?;
     ensure!(!repository.exists(), "something was archived there");
     new.finish()
 }
 
-/// Holds the copy of a snapshot up, once it runs.
+/// Stops the snapshot's pg_basebackup once it runs.
 fn hold(cluster: &Cluster, member: usize) -> Result<i32> {
     let pid = wait_until("a copy", PATIENCE, || {
         let all = cluster.members[member].host.processes();
@@ -394,41 +394,41 @@ fn standbys(cluster: &Cluster) -> Result<(usize, usize)> {
     Ok(((primary + 1) % 3, (primary + 2) % 3))
 }
 
-/// What is asked for wrongly, and a member that is away: said at once, or said of that member.
+/// Invalid requests fail immediately; an unreachable member is reported as missing.
 #[test]
 fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_is_away()
 -> Result<()> {
     let mut cluster = Wanted::new("snapshot-bad").start()?;
     let none = "00000000-0000-4000-8000-000000000000";
     for (arguments, code, words) in [
-        (&["status", none][..], 3, "there is no snapshot"),
+        (&["status", none][..], 3, "000000000000 does not exist"),
         (&["status", "nonsense"], 3, "is not a valid uuid"),
-        (&["download", none], 3, "there is no snapshot"),
-        (&["create"], 3, "holds the whole database"),
+        (&["download", none], 3, "000000000000 does not exist"),
+        (&["create"], 3, "contains the whole database"),
         (
             &["create", "--recipient", "age1short"],
             3,
-            "is no public key",
+            "is not an age public key",
         ),
         (
             &["create", "--plain", "--member", "m9"],
             3,
-            "m9 is no member",
+            "m9 is not a cluster member",
         ),
     ] {
         let command = cluster.ctl_command(&[&["snapshot"], arguments].concat())?;
-        let (found, said) = failing(command)?;
+        let (found, output) = failing(command)?;
         ensure!(
-            found == Some(code) && said.contains(words),
-            "{arguments:?}: {found:?} {said}"
+            found == Some(code) && output.contains(words),
+            "{arguments:?}: {found:?} {output}"
         );
     }
     let mut without = cluster.ctl_command(&["snapshot", "create", "--plain"])?;
     without
         .env_remove("CLUSTERCTL_TOKEN")
         .env("HOME", "/nonexistent");
-    let (code, said) = failing(without)?;
-    ensure!(code == Some(6), "{code:?} {said}");
+    let (code, output) = failing(without)?;
+    ensure!(code == Some(6), "{code:?} {output}");
     for path in [format!("/snapshot/{none}"), "/snapshot/nonsense".to_owned()] {
         ensure!(cluster.get(0, &path)?.status == 404, "{path}");
         let tar = cluster.send(0, "GET", &format!("{path}.tar"), "")?;
@@ -439,14 +439,14 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
         cluster_tests::http::request("POST", &open, "/snapshot", PATIENCE).await
     })?;
     ensure!(open.status == 401, "{}", open.status);
-    let unsaid = cluster.send(0, "POST", "/snapshot", "")?;
-    ensure!(unsaid.status == 400, "{} {}", unsaid.status, unsaid.body);
+    let no_options = cluster.send(0, "POST", "/snapshot", "")?;
+    ensure!(no_options.status == 400, "{} {}", no_options.status, no_options.body);
 
-    // One member is away; HTTP begins it.
-    let (taker, away) = standbys(&cluster)?;
+    // One member is down; start the snapshot over HTTP.
+    let (source, away) = standbys(&cluster)?;
     cluster.members[away].kill_host()?;
     let name = cluster.members[away].name.clone();
-    wait_until("the others miss it", PATIENCE, || {
+    wait_until("the member is reported inconsistent", PATIENCE, || {
         let seen = overview(&cluster).map_err(|error| format!("{error:#}"))?;
         let all = seen["members"].as_array().cloned().unwrap_or_default();
         let gone = all.iter().find(|it| it["name"] == name.as_str());
@@ -455,16 +455,16 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
             false => Err(seen.to_string()),
         }
     })?;
-    let begun = cluster.send(taker, "POST", "/snapshot", "{\"plain\": true}")?;
+    let begun = cluster.send(source, "POST", "/snapshot", "{\"plain\": true}")?;
     ensure!(begun.status == 200, "{} {}", begun.status, begun.body);
     let uuid = begun.json()["uuid"].as_str().context("a uuid")?.to_owned();
     ensure!(begun.json()["status"] == "processing", "{}", begun.body);
     let found = ended(&cluster, &uuid)?;
     ensure!(found["status"] == "completed", "{found}");
-    let (word, why) = part(&found, &name);
-    ensure!(word == "missing" && why.contains("not heard"), "{found}");
+    let (word, message) = part(&found, &name);
+    ensure!(word == "missing" && message.contains("was unreachable"), "{found}");
 
-    // Somebody removes the file: it is told, and no download begins.
+    // If the file is removed, the status reports it and no download starts.
     let holder = found["member"].as_str().context("who has it")?.to_owned();
     let holder = cluster
         .members
@@ -474,15 +474,15 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
     std::fs::remove_file(holder.state_dir().join(format!("snapshots/{uuid}.tar")))?;
     wait_until("it is missing", PATIENCE, || {
         let found = status(&cluster, &uuid).map_err(|error| format!("{error:#}"))?;
-        match found["status"] == "missing" && found.to_string().contains("is gone from") {
+        match found["status"] == "missing" && found.to_string().contains("its file is missing on") {
             true => Ok(()),
             false => Err(found.to_string()),
         }
     })?;
-    let (code, said) = failing(cluster.ctl_command(&["snapshot", "download", &uuid])?)?;
+    let (code, output) = failing(cluster.ctl_command(&["snapshot", "download", &uuid])?)?;
     ensure!(
-        code == Some(3) && said.contains("missing"),
-        "{code:?} {said}"
+        code == Some(3) && output.contains("missing"),
+        "{code:?} {output}"
     );
     cluster.finish()
 }
@@ -497,23 +497,24 @@ fn wait_no_copy(cluster: &Cluster, member: usize) -> Result<()> {
     })
 }
 
-/// Whoever takes it is killed, is gone, is another's standby by then, or has no room: never under way for ever.
+/// The snapshot fails instead of hanging if its member is killed, is lost, enters another epoch or
+/// has no disk space.
 #[test]
 fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     let mut cluster = Wanted::new("snapshot-lost").start()?;
     let primary = cluster.wait_primary(PATIENCE)?;
     cluster.sql(primary, "CREATE TABLE large AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 100000) g")?;
     let (first, second) = standbys(&cluster)?;
-    let name = |cluster: &Cluster, place: usize| cluster.members[place].name.clone();
+    let name = |cluster: &Cluster, index: usize| cluster.members[index].name.clone();
 
-    // No room: said before anything is copied.
+    // Insufficient disk space is reported before anything is copied.
     cluster.members[second].limit_snapshots(16)?;
     let small = name(&cluster, second);
     let uuid = create(&cluster, &["--plain", "--member", &small])?;
     let found = ended(&cluster, &uuid)?;
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
-    ensure!(part(&found, &small).1.contains("no room"), "{found}");
+    ensure!(part(&found, &small).1.contains("not enough disk space"), "{found}");
     let left = std::fs::read_dir(cluster.members[second].state_dir().join("snapshots"))?;
     ensure!(
         left.flatten()
@@ -522,34 +523,34 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     );
 
     // Its daemon is killed, and started again.
-    let taker = name(&cluster, first);
-    let uuid = create(&cluster, &["--plain", "--member", &taker])?;
+    let source = name(&cluster, first);
+    let uuid = create(&cluster, &["--plain", "--member", &source])?;
     let copy = hold(&cluster, first)?;
     let other = failing(cluster.ctl_command(&["snapshot", "create", "--plain"])?)?;
-    ensure!(other.1.contains("one at a time"), "{other:?}");
+    ensure!(other.1.contains("only one can run at a time"), "{other:?}");
     cluster.members[first].kill_daemon()?;
     cluster.members[first].start()?;
     let found = ended(&cluster, &uuid)?;
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        part(&found, &taker).1.contains("ended while it took it"),
+        part(&found, &source).1.contains("stopped while taking the snapshot"),
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);
     cluster.wait_healthy(PATIENCE)?;
-    // The guard's child outlives the daemon: the next one that is held must not be this.
+    // The guard's child outlives the daemon; wait for it, so that the next `hold` does not pick it.
     wait_no_copy(&cluster, first)?;
 
     // Another epoch begins.
-    let uuid = create(&cluster, &["--plain", "--member", &taker])?;
+    let uuid = create(&cluster, &["--plain", "--member", &source])?;
     let copy = hold(&cluster, first)?;
     cluster.ctl(&["switchover", "--to", &small, "--yes"])?;
     let found = ended(&cluster, &uuid)?;
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        part(&found, &taker).1.contains("began while it was taken"),
+        part(&found, &source).1.contains("began while the snapshot of epoch"),
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);
@@ -558,25 +559,25 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
 
     // Its host is lost for good.
     let uuid = wait_until("it can begin", PATIENCE, || {
-        create(&cluster, &["--plain", "--member", &taker]).map_err(|error| format!("{error:#}"))
+        create(&cluster, &["--plain", "--member", &source]).map_err(|error| format!("{error:#}"))
     })?;
     hold(&cluster, first)?;
     cluster.members[first].kill_host()?;
     let found = ended(&cluster, &uuid)?;
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
-    ensure!(part(&found, &taker).1.contains("was not heard"), "{found}");
+    ensure!(part(&found, &source).1.contains("became unreachable"), "{found}");
     cluster.members[first].start()?;
     cluster.wait_healthy(2 * PATIENCE)?;
-    // And the next one succeeds, with nothing left of those before.
+    // The next snapshot succeeds, and nothing remains of the failed ones.
     let uuid = wait_until("it can begin", Duration::from_secs(30), || {
-        create(&cluster, &["--plain", "--member", &taker]).map_err(|error| format!("{error:#}"))
+        create(&cluster, &["--plain", "--member", &source]).map_err(|error| format!("{error:#}"))
     })?;
     let found = ended(&cluster, &uuid)?;
     ensure!(found["status"] == "completed", "{found}");
-    let place = cluster.members[first].state_dir().join("snapshots");
+    let snapshot_dir = cluster.members[first].state_dir().join("snapshots");
     wait_until("only its file is left", PATIENCE, || {
-        let left = std::fs::read_dir(&place).map_err(|error| error.to_string())?;
+        let left = std::fs::read_dir(&snapshot_dir).map_err(|error| error.to_string())?;
         let names: Vec<String> = left
             .flatten()
             .map(|it| it.file_name().to_string_lossy().into_owned())
@@ -589,18 +590,18 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     cluster.finish()
 }
 
-/// With a key that is on no host, and a member without data: it has a part, too.
+/// Uses a key that is on no host, and a witness, which also contributes to the snapshot.
 #[test]
 fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_only() -> Result<()> {
-    let luggage = Luggage::new()?;
-    let keys = luggage.path("keys");
+    let staging = Luggage::new()?;
+    let keys = staging.path("keys");
     std::fs::create_dir(&keys)?;
     give_to_postgres(&keys)?;
     let old = Wanted::new("snapshot-key").members(2, 1).start()?;
     let key = keys.join("own.key");
     let mut generate = old
         .clients
-        .command_as_postgres(&luggage.path("clusterd-backup"));
+        .command_as_postgres(&staging.path("clusterd-backup"));
     generate.args(["key", "generate"]).arg(&key);
     let reader = Host::run(generate)?.trim().to_owned();
     let primary = old.wait_primary(PATIENCE)?;
@@ -613,7 +614,7 @@ fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_onl
     for member in ["m1", "m2", "m3"] {
         ensure!(part(&found, member).0 == "completed", "{found}");
     }
-    let file = luggage.path("snapshot.tar");
+    let file = staging.path("snapshot.tar");
     let mut download = old.ctl_command(&["snapshot", "download", &uuid])?;
     let answer = download.stdout(File::create(&file)?).output()?;
     ensure!(answer.status.success(), "{answer:?}");
@@ -621,10 +622,10 @@ fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_onl
 
     let mut new = Wanted::new("key-restored").members(2, 1).make()?;
     let into = new.members[0].data_dir();
-    let (code, said) = failing(luggage.restore(&new, &file, &into))?;
-    ensure!(code == Some(3) && said.contains(&reader), "{code:?} {said}");
+    let (code, output) = failing(staging.restore(&new, &file, &into))?;
+    ensure!(code == Some(3) && output.contains(&reader), "{code:?} {output}");
     ensure!(!into.exists(), "something was touched");
-    let mut restore = luggage.restore(&new, &file, &into);
+    let mut restore = staging.restore(&new, &file, &into);
     Host::run({
         restore.arg("--identity").arg(&key);
         restore
@@ -633,9 +634,9 @@ fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_onl
     new.wait_healthy(2 * PATIENCE)?;
     let seen = wait_consistent(&new)?;
     ensure!(seen.to_string().contains("Witness"), "{seen}");
-    for place in 0..2 {
+    for index in 0..2 {
         let found = new.sql(
-            place,
+            index,
             "SELECT count(*) FROM secret WHERE word LIKE 'hush-%'",
         )?;
         ensure!(found == ["500"], "{found:?}");

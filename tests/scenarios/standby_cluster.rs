@@ -1,10 +1,12 @@
-//! Two clusters: one follows the other's primary, through failovers in both, and is promoted.
+//! A standby cluster follows another cluster's primary through failovers on both sides, and is
+//! promoted.
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::proxy::{Proxy, WRITE_PORT};
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// The member that `/standby-leader` answers 200 on, once it is the only one and all others stream.
+/// Waits until exactly one member answers 200 on `/standby-leader` and all stream. Returns that
+/// member.
 fn wait_standby_leader(cluster: &Cluster, among: &[usize]) -> Result<usize> {
     wait_until("one standby leader, all stream", 2 * PATIENCE, || {
         let leads = |member: &usize| {
@@ -47,10 +49,10 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
         .iter()
         .map(|it| it.host.address.as_str())
         .collect();
-    let place = format!("{}:5432 slot=site_b", hosts.join(","));
+    let upstream = format!("{}:5432 slot=site_b", hosts.join(","));
 
     let passive = Wanted::new("passive").on_loopback(31);
-    let setting = format!("standby_cluster = \"{place}\"");
+    let setting = format!("standby_cluster = \"{upstream}\"");
     let mut passive = passive.setting(&setting).make()?;
     passive.start_all()?;
     let all = [0, 1, 2];
@@ -61,10 +63,10 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
         ("list", "Standby Leader"),
         ("status", "a standby cluster of 127.0.0.21"),
         ("overview", "3 of 3 members are consistent"),
-        ("explain", "streams from the other cluster's primary"),
+        ("explain", "streams from the remote primary"),
     ] {
-        let told = passive.ctl(&[command])?;
-        ensure!(told.contains(words), "{command}: {told}");
+        let output = passive.ctl(&[command])?;
+        ensure!(output.contains(words), "{command}: {output}");
     }
     for (path, status) in [
         ("/primary", 503),
@@ -77,16 +79,16 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     }
     let name = passive.members[(leader + 1) % 3].name.clone();
     let refused = passive.ctl(&["failover", "--to", &name, "--yes"]);
-    let refused = format!("{:#}", refused.expect_err("nobody is primary here"));
+    let refused = format!("{:#}", refused.expect_err("a standby cluster has no primary"));
     ensure!(refused.contains("promote-cluster"), "{refused}");
 
-    // The other cluster gets another primary, on another timeline.
+    // The active cluster fails over to a new timeline.
     active.members[primary].kill_host()?;
     let second = active.wait_other_primary(primary, PATIENCE)?;
     active.sql(second, "INSERT INTO t VALUES (2)")?;
     wait_rows(&passive, &all, "2")?;
 
-    // This one loses its standby leader.
+    // The standby cluster loses its leader.
     passive.members[leader].kill_host()?;
     let others: Vec<usize> = all.into_iter().filter(|it| *it != leader).collect();
     let next = wait_standby_leader(&passive, &others)?;
@@ -99,12 +101,12 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     );
     wait_rows(&passive, &all, "3")?;
 
-    // The site is lost, and this one takes its place with all there was.
+    // The active site is lost, and the standby cluster takes over with all its data.
     for member in &mut active.members {
         member.kill_host()?;
     }
     let dry = passive.ctl(&["promote-cluster", "--dry-run"])?;
-    ensure!(dry.contains("both take writes"), "{dry}");
+    ensure!(dry.contains("both will accept writes"), "{dry}");
     let promoted = passive.ctl(&["promote-cluster", "--yes", "--reason", "site A burns"])?;
     let primary = passive.wait_healthy(PATIENCE).context(promoted)?;
     passive.sql(primary, "INSERT INTO t VALUES (4)")?;
@@ -124,7 +126,7 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     Ok(())
 }
 
-/// The lives of its data directories: a copy is another one.
+/// The members' incarnations, which change when a member is cloned.
 fn lives(cluster: &Cluster) -> Result<Vec<String>> {
     let listed = cluster.ctl(&["members", "list", "-o", "json"])?;
     let listed: serde_json::Value = serde_json::from_str(&listed)?;
@@ -134,7 +136,7 @@ fn lives(cluster: &Cluster) -> Result<Vec<String>> {
 
 #[test]
 fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> Result<()> {
-    let place = |cluster: &Cluster| {
+    let upstream = |cluster: &Cluster| {
         let members = cluster.members.iter();
         let hosts: Vec<&str> = members.map(|it| it.host.address.as_str()).collect();
         format!("{}:5432", hosts.join(","))
@@ -143,21 +145,21 @@ fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> 
     let primary = one.wait_healthy(PATIENCE)?;
     one.sql(primary, "CREATE TABLE t AS SELECT 1 AS n")?;
     let two = Wanted::new("two").on_loopback(51);
-    let setting = format!("standby_cluster = \"{}\"", place(&one));
+    let setting = format!("standby_cluster = \"{}\"", upstream(&one));
     let mut two = two.setting(&setting).make()?;
     two.start_all()?;
     let all = [0, 1, 2];
     wait_standby_leader(&two, &all)?;
     wait_rows(&two, &all, "1")?;
 
-    // Planned: nothing is lost, and nobody is copied.
+    // A planned role swap loses nothing and clones no member.
     let writers = one.start_writers(2)?;
     wait_until("some rows", PATIENCE, || match writers.count() {
         rows if rows > 100 => Ok(()),
         rows => Err(rows.to_string()),
     })?;
     let before = lives(&one)?;
-    one.ctl(&["demote-cluster", "--to", &place(&two), "--yes"])?;
+    one.ctl(&["demote-cluster", "--to", &upstream(&two), "--yes"])?;
     let history = writers.stop();
     two.ctl(&["promote-cluster", "--yes"])?;
     let primary = two.wait_healthy(PATIENCE)?;
@@ -171,16 +173,17 @@ fn two_clusters_change_places_without_a_copy_and_what_went_apart_is_copied() -> 
     wait_standby_leader(&one, &all)?;
     one.ctl(&["wait", "--healthy"])?;
     wait_rows(&one, &all, "2")?;
-    ensure!(lives(&one)? == before, "somebody was copied");
+    ensure!(lives(&one)? == before, "a member was cloned");
 
-    // Not planned: the first takes over again while the second one goes on. Then the second gives that up.
+    // Unplanned: the first cluster is promoted while the second still takes writes. The second then
+    // discards its diverged rows.
     one.ctl(&["promote-cluster", "--yes"])?;
     let own = one.wait_healthy(PATIENCE)?;
     one.sql(own, "INSERT INTO t VALUES (3), (4), (5)")?;
     two.sql(primary, "INSERT INTO t VALUES (666)")?;
-    let dry = two.ctl(&["demote-cluster", "--to", &place(&one), "--dry-run"])?;
-    ensure!(dry.contains("is given up"), "{dry}");
-    two.ctl(&["demote-cluster", "--to", &place(&one), "--yes"])?;
+    let dry = two.ctl(&["demote-cluster", "--to", &upstream(&one), "--dry-run"])?;
+    ensure!(dry.contains("never reached it are lost"), "{dry}");
+    two.ctl(&["demote-cluster", "--to", &upstream(&one), "--yes"])?;
     wait_standby_leader(&two, &all)?;
     wait_rows(&two, &all, "5")?;
     two.finish()?;
@@ -208,11 +211,11 @@ fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goe
     let all = [0, 1, 2];
     wait_rows(&passive, &all, "1")?;
 
-    // The one way there.
+    // The proxy is the only route to the active cluster.
     let line = Proxy::start(&active)?;
     let leader = wait_standby_leader(&passive, &all)?;
     drop(line);
-    // Six members on one machine: a failover that nobody asked for is none of this test's business.
+    // With six members on one machine, an unprovoked failover is possible and irrelevant here.
     let write = |active: &Cluster, row: &str| {
         let member = active.wait_primary(PATIENCE)?;
         active.sql(member, &format!("INSERT INTO t VALUES ({row})"))?;
@@ -220,20 +223,20 @@ fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goe
     };
     write(&active, "2")?;
     wait_rows(&passive, &all, "2")?;
-    // Also onto another timeline.
+    // The archive is also followed onto a new timeline.
     let primary = active.wait_primary(PATIENCE)?;
     active.members[primary].kill_host()?;
     active.wait_other_primary(primary, PATIENCE)?;
     write(&active, "3")?;
     wait_rows(&passive, &all, "3")?;
     wait_until(
-        "the leader says that it reads the archive",
+        "the leader reports that it reads the archive",
         PATIENCE,
         || {
-            let told = passive.ctl(&["explain", &passive.members[leader].name]);
-            let told = told.map_err(|error| format!("{error:#}"))?;
-            let says = told.contains("the archive is asked");
-            says.then_some(()).ok_or(told)
+            let output = passive.ctl(&["explain", &passive.members[leader].name]);
+            let output = output.map_err(|error| format!("{error:#}"))?;
+            let is_reported = output.contains("is sending no WAL");
+            is_reported.then_some(()).ok_or(output)
         },
     )?;
 
@@ -242,7 +245,7 @@ fn without_a_line_a_standby_cluster_is_made_of_the_other_ones_repository_and_goe
     wait_rows(&passive, &all, "4")?;
     wait_standby_leader(&passive, &all)?;
 
-    // The first site is lost, and the last of it is in its archive only.
+    // The active site is lost, and its last writes are only in its archive.
     drop(line);
     write(&active, "5")?;
     active.wait_archived()?;

@@ -1,4 +1,4 @@
-//! All hosts are lost at once, and only the repository is left: how much of what was acknowledged is gone.
+//! Measures how much acknowledged data is lost when all hosts fail and only the repository remains.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use anyhow::{Result, ensure};
 use cluster_tests::writer::clock;
 use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
-/// What is promised with an interval of 250 ms.
+/// The guaranteed maximum loss with an interval of 250 ms.
 const LAG: Duration = Duration::from_secs(1);
-/// Long enough that whole segments alone would lose much more.
+/// Long enough that archiving only whole segments would lose much more.
 const WRITES: Duration = Duration::from_secs(4);
 const ROUNDS: u32 = 3;
 
@@ -29,7 +29,8 @@ fn with_all_hosts_less_than_the_last_second_is_lost_when_wal_is_streamed() -> Re
     cluster.finish()
 }
 
-/// How long before the loss the oldest row was acknowledged that a copy from the repository does not hold.
+/// Kills all hosts. Returns how long before that the oldest row missing from a restore was
+/// acknowledged.
 fn lose_all(cluster: &mut Cluster, round: u32) -> Result<Duration> {
     let writers = cluster.start_writers(4)?;
     cluster.wait_archived()?;

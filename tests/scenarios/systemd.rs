@@ -1,5 +1,5 @@
-//! The units of `config/`, installed as a package would and started by a booted systemd: one member is
-//! a whole host with its own service manager, the others run as in every scenario.
+//! The units in `config/`, installed as by a package and run by a booted systemd. One member is a
+//! full host with its own service manager; the others run as in every scenario.
 
 use std::fs;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use nix::sys::signal::Signal;
 
 use crate::drill::{Drill, LONGEST_OUTAGE};
 
-/// The place of the member under systemd.
+/// The index of the member under systemd.
 const BOOTED: usize = 0;
 
 /// Length of a lease in preset `wan`.
@@ -39,8 +39,8 @@ fn make_primary(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn systemd(cluster: &Cluster, place: usize) -> &Booted {
-    let booted = cluster.members[place].booted.as_ref();
+fn systemd(cluster: &Cluster, index: usize) -> &Booted {
+    let booted = cluster.members[index].booted.as_ref();
     booted.expect("this member was made with a service manager")
 }
 
@@ -78,7 +78,7 @@ impl Session {
     }
 }
 
-/// A line of `/proc/PID/status`, without its name.
+/// The value of a line in `/proc/PID/status`.
 fn status_of(pid: i32, name: &str) -> Result<String> {
     let text = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
@@ -94,7 +94,7 @@ fn effective_user(pid: i32) -> Result<String> {
     Ok(effective.context("real, effective, saved")?.to_owned())
 }
 
-/// `SCHED_FIFO 10`, as the kernel's program for it prints it.
+/// The scheduling policy and priority as `chrt` prints them, such as `SCHED_FIFO 10`.
 fn scheduling_of(pid: i32) -> Result<String> {
     let mut ask = std::process::Command::new("chrt");
     ask.args(["--pid", &pid.to_string()]);
@@ -108,8 +108,8 @@ fn scheduling_of(pid: i32) -> Result<String> {
         }))
 }
 
-/// Whether this machine lets root protect a process from the OOM killer and raise limits: some take the
-/// capability away from everybody, and then systemd cannot give it either.
+/// Whether root can protect a process from the OOM killer and raise limits. Some machines drop that
+/// capability entirely, and systemd cannot grant it then.
 fn may_protect_from_oom() -> Result<bool> {
     const CAP_SYS_RESOURCE: u64 = 1 << 24;
     let own = i32::try_from(std::process::id())?;
@@ -128,7 +128,7 @@ fn group_of(pid: i32) -> Result<String> {
     Ok(line.context("no cgroup v2")?.to_owned())
 }
 
-/// Pid of the postmaster: in its container the file names another one.
+/// The host PID of the postmaster; `postmaster.pid` holds its PID inside the container.
 fn postmaster(cluster: &Cluster) -> Result<i32> {
     let member = &cluster.members[BOOTED];
     let guard = member.guard_pid()?.to_string();
@@ -147,8 +147,8 @@ fn units_get_all_they_ask_for() -> Result<()> {
     let cluster = primary_under_systemd("unit-privileges")?;
     let booted = systemd(&cluster, BOOTED);
     let verify = "systemd-analyze verify --man=no /etc/systemd/system/clusterd*.service 2>&1";
-    let said = booted.run(&["sh", "-c", verify])?;
-    ensure!(said.is_empty(), "systemd-analyze verify: {said}");
+    let output = booted.run(&["sh", "-c", verify])?;
+    ensure!(output.is_empty(), "systemd-analyze verify: {output}");
     let status = booted.run(&["clusterctl", "--output", "json", "status"])?;
     let status: serde_json::Value = serde_json::from_str(&status)?;
     let may_protect = may_protect_from_oom()?;
@@ -188,8 +188,8 @@ fn units_get_all_they_ask_for() -> Result<()> {
     cluster.finish()
 }
 
-// Preset `wan`, so that a busy machine is not what is tested: how long the daemon may be away is
-// another matter than what systemd does to the units.
+// Uses preset `wan`, so that the test checks what systemd does to the units, not how fast a busy
+// machine restarts the daemon.
 #[test]
 fn restarted_or_crashed_daemon_unit_interrupts_nobody() -> Result<()> {
     let wanted = Wanted::new("unit-restart").preset("wan");
@@ -212,7 +212,7 @@ fn restarted_or_crashed_daemon_unit_interrupts_nobody() -> Result<()> {
     ensure!(booted.property("clusterd", "NRestarts")? == "1");
 
     let (history, _) = drill.end(&cluster)?;
-    ensure!(history.timelines().len() == 1, "a new reign began");
+    ensure!(history.timelines().len() == 1, "a new epoch began");
     let unknown = &history.unknown;
     ensure!(unknown.is_empty(), "statements without answer: {unknown:?}");
     cluster.finish()
@@ -221,10 +221,10 @@ fn restarted_or_crashed_daemon_unit_interrupts_nobody() -> Result<()> {
 #[test]
 fn crashed_guard_unit_takes_postgres_with_it_and_both_come_back() -> Result<()> {
     let mut cluster = primary_under_systemd("unit-guard-killed")?;
-    cluster.expect_error("the guard is gone");
+    cluster.expect_error("the guard has died");
     let drill = Drill::begin(&cluster)?;
     let (guard, old) = (cluster.members[BOOTED].guard_pid()?, postmaster(&cluster)?);
-    let blow = clock();
+    let fault_at = clock();
     signal(guard, Signal::SIGKILL)?;
     wait_until(
         "the postmaster is gone",
@@ -234,7 +234,7 @@ fn crashed_guard_unit_takes_postgres_with_it_and_both_come_back() -> Result<()> 
             seen => Err(format!("{seen:?}")),
         },
     )?;
-    drill.wait_writing(blow + Duration::from_millis(500))?;
+    drill.wait_writing(fault_at + Duration::from_millis(500))?;
     cluster.wait_healthy(PATIENCE)?;
     let (history, outage) = drill.end(&cluster)?;
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");

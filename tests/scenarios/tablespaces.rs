@@ -1,4 +1,5 @@
-//! Tablespaces, as on hosts where each has a volume of its own mounted at the same place: they go where the database goes.
+//! Tablespaces in backups, restores and clones, on hosts that each mount their own volume at the
+//! same path.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 
 const LONG: &str = "10min";
 
-/// Its words: this host's volume, the place that every host has, and the program.
+/// Arguments: this host's volume, the common mount point, and the command.
 const MOUNT: &str = r#"mount --bind "$0" "$1" && shift && exec "$@""#;
 
 const WHERE: &str = "SELECT string_agg(spcname || ' ' || pg_tablespace_location(oid), ', ' ORDER BY spcname) \
@@ -21,11 +22,11 @@ const WHERE: &str = "SELECT string_agg(spcname || ' ' || pg_tablespace_location(
 const NOW: &str =
     "SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00')";
 
-const WAITS: &str = "waits for the primary's next checkpoint";
+const WAITS: &str = "waiting for the primary's next checkpoint";
 
 struct Room {
     cluster: Cluster,
-    /// On every host, with another volume behind it on each.
+    /// The common mount point, backed by a different volume on each host.
     shared: PathBuf,
 }
 
@@ -33,14 +34,15 @@ fn volume(member: &Member) -> PathBuf {
     member.folder.join("mnt")
 }
 
-/// A directory of PostgreSQL's in one of root's, as after `mkfs`, `mount` and `chown`.
+/// Creates PostgreSQL-owned directories inside a root-owned one, as after `mkfs`, `mount` and
+/// `chown`.
 fn make_places(member: &Member) -> Result<()> {
     for name in ["fast", "late"] {
-        let place = volume(member).join(name);
+        let location = volume(member).join(name);
         let mut folders = std::fs::DirBuilder::new();
-        folders.recursive(true).mode(0o755).create(&place)?;
-        std::fs::create_dir_all(place.join("lost+found"))?;
-        give_to_postgres(&place)?;
+        folders.recursive(true).mode(0o755).create(&location)?;
+        std::fs::create_dir_all(location.join("lost+found"))?;
+        give_to_postgres(&location)?;
     }
     Ok(())
 }
@@ -50,10 +52,10 @@ impl Room {
         let mut cluster = wanted.make()?;
         let shared = cluster.folder.join("mnt");
         std::fs::create_dir(&shared)?;
-        for place in 0..cluster.members.len() {
-            make_places(&cluster.members[place])?;
-            cluster.edit_config(place, "[postgres]\n", &format!("[postgres]\n{config}"))?;
-            let member = &mut cluster.members[place];
+        for index in 0..cluster.members.len() {
+            make_places(&cluster.members[index])?;
+            cluster.edit_config(index, "[postgres]\n", &format!("[postgres]\n{config}"))?;
+            let member = &mut cluster.members[index];
             let (own, shared) = (volume(member), shared.display().to_string());
             let own = own.display().to_string();
             let words = ["unshare", "--mount", "sh", "-c", MOUNT, &own, &shared];
@@ -68,7 +70,8 @@ impl Room {
         self.cluster.sql(self.cluster.wait_primary(PATIENCE)?, sql)
     }
 
-    /// Of a standby, which waits for the next checkpoint: it has to begin behind the new tablespace.
+    /// Backs up a standby, which waits for the next checkpoint because the backup must start after
+    /// the new tablespace was created.
     fn back_up_a_new_one(&self) -> Result<()> {
         let waits = || {
             self.cluster
@@ -83,28 +86,29 @@ impl Room {
                 false => Err("it does not".to_owned()),
             })?;
             self.run("CHECKPOINT")?;
-            let said = backup.join().map_err(|_| anyhow::anyhow!("it panicked"))?;
-            said.map(drop)
+            let output = backup.join().map_err(|_| anyhow::anyhow!("it panicked"))?;
+            output.map(drop)
         })
     }
 
     fn create(&self, name: &str) -> Result<()> {
-        let place = self.shared.join(name).display().to_string();
-        self.run(&format!("CREATE TABLESPACE {name} LOCATION '{place}'"))?;
+        let location = self.shared.join(name).display().to_string();
+        self.run(&format!("CREATE TABLESPACE {name} LOCATION '{location}'"))?;
         self.run(&format!(
             "CREATE TABLE in_{name} TABLESPACE {name} AS SELECT generate_series(1, 1000) AS i"
         ))
         .map(drop)
     }
 
-    /// Every member has these tablespaces at their places, and these rows in a table in one of them.
+    /// Waits until every member has these tablespaces at their locations, and this many rows in
+    /// `in_fast`.
     fn wait_for(&self, names: &[&str], rows: &str) -> Result<()> {
         let places = names
             .iter()
             .map(|name| format!("{name} {}", self.shared.join(name).display()));
         let places = places.collect::<Vec<_>>().join(", ");
-        for (place, member) in self.cluster.members.iter().enumerate() {
-            let ask = |sql: &str| self.cluster.sql(place, sql);
+        for (index, member) in self.cluster.members.iter().enumerate() {
+            let ask = |sql: &str| self.cluster.sql(index, sql);
             wait_until(
                 &format!("{rows} rows on {}", member.name),
                 PATIENCE,
@@ -117,7 +121,7 @@ impl Room {
         Ok(())
     }
 
-    /// It waits for a confirmation that never comes, and ends with the reign.
+    /// The commit waits for an acknowledgement that never comes, and ends with the epoch.
     fn write_a_tail(&self, member: usize) -> Command {
         let address = &self.cluster.members[member].host.address;
         let mut psql = self.cluster.clients.command(Path::new("timeout"));
@@ -130,14 +134,14 @@ impl Room {
         psql
     }
 
-    /// What of ours lies beside the content of tablespaces.
+    /// Our temporary directories inside the tablespace locations.
     fn left(&self) -> Vec<String> {
         let places = self
             .cluster
             .members
             .iter()
             .flat_map(|member| ["fast", "late"].map(|name| volume(member).join(name)));
-        let entries = places.flat_map(|place| std::fs::read_dir(place).into_iter().flatten());
+        let entries = places.flat_map(|index| std::fs::read_dir(index).into_iter().flatten());
         let paths = entries
             .flatten()
             .map(|entry| entry.path().display().to_string());
@@ -149,82 +153,83 @@ impl Room {
 
 #[test]
 fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() -> Result<()> {
-    let room = Room::new(Wanted::new("spaces-put-back").repository(), "")?;
-    room.create("fast")?;
-    room.back_up_a_new_one()?;
-    room.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
-    let moment = room.run(NOW)?.concat();
-    room.run("DELETE FROM in_fast WHERE i > 10")?;
-    room.create("late")?;
-    room.cluster.wait_archived()?;
+    let fixture = Room::new(Wanted::new("spaces-put-back").repository(), "")?;
+    fixture.create("fast")?;
+    fixture.back_up_a_new_one()?;
+    fixture.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
+    let time = fixture.run(NOW)?.concat();
+    fixture.run("DELETE FROM in_fast WHERE i > 10")?;
+    fixture.create("late")?;
+    fixture.cluster.wait_archived()?;
 
-    let restore = ["restore", "--yes", "--to", &moment, "--timeout", LONG];
-    println!("{}", room.cluster.ctl(&restore)?);
-    room.cluster.wait_healthy(PATIENCE * 2)?;
-    room.wait_for(&["fast"], "1500")?;
+    let restore = ["restore", "--yes", "--to", &time, "--timeout", LONG];
+    println!("{}", fixture.cluster.ctl(&restore)?);
+    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.wait_for(&["fast"], "1500")?;
 
-    // An old primary comes back with a tail that nobody else got. pg_rewind would remove what is kept in those directories.
-    let primary = room.cluster.wait_primary(PATIENCE)?;
-    room.run("INSERT INTO in_fast VALUES (0)")?;
-    let aside = volume(&room.cluster.members[primary]).join("fast/pgsql_tmp_clusterd_aside");
+    // An old primary returns with diverged WAL. pg_rewind would remove the pre-restore data in
+    // those directories.
+    let primary = fixture.cluster.wait_primary(PATIENCE)?;
+    fixture.run("INSERT INTO in_fast VALUES (0)")?;
+    let aside = volume(&fixture.cluster.members[primary]).join("fast/pgsql_tmp_clusterd_aside");
     let kept = fingerprint(&aside)?;
-    room.cluster.isolate(primary)?;
-    let _ = Host::run(room.write_a_tail(primary));
-    room.cluster.wait_other_primary(primary, PATIENCE)?;
-    room.run("INSERT INTO in_fast VALUES (0)")?;
-    room.cluster.members[primary].heal()?;
-    room.cluster.wait_healthy(PATIENCE * 2)?;
-    room.wait_for(&["fast"], "1502")?;
+    fixture.cluster.isolate(primary)?;
+    let _ = Host::run(fixture.write_a_tail(primary));
+    fixture.cluster.wait_other_primary(primary, PATIENCE)?;
+    fixture.run("INSERT INTO in_fast VALUES (0)")?;
+    fixture.cluster.members[primary].heal()?;
+    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.wait_for(&["fast"], "1502")?;
 
     ensure!(
         fingerprint(&aside)? == kept,
-        "what it had before is not what it was"
+        "the pre-restore data changed"
     );
-    let log = std::fs::read_to_string(room.cluster.members[primary].log())?;
+    let log = std::fs::read_to_string(fixture.cluster.members[primary].log())?;
     ensure!(
-        log.contains("and a rewind would remove that"),
+        log.contains("which pg_rewind would delete"),
         "it was rewound, or did not have to be"
     );
 
-    println!("{}", room.cluster.ctl(&["restore", "undo", "--yes"])?);
-    room.cluster.wait_healthy(PATIENCE * 2)?;
-    room.wait_for(&["fast", "late"], "10")?;
-    ensure!(room.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
+    println!("{}", fixture.cluster.ctl(&["restore", "undo", "--yes"])?);
+    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.wait_for(&["fast", "late"], "10")?;
+    ensure!(fixture.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
 
-    room.cluster.ctl(&restore)?;
-    room.cluster.wait_healthy(PATIENCE * 2)?;
-    room.wait_for(&["fast"], "1500")?;
-    room.cluster.ctl(&["restore", "confirm", "--yes"])?;
-    wait_until("nothing of before to be left", PATIENCE, || {
-        match room.left() {
+    fixture.cluster.ctl(&restore)?;
+    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.wait_for(&["fast"], "1500")?;
+    fixture.cluster.ctl(&["restore", "confirm", "--yes"])?;
+    wait_until("the pre-restore data is removed", PATIENCE, || {
+        match fixture.left() {
             left if left.is_empty() => Ok(()),
             left => Err(format!("{left:?}")),
         }
     })?;
-    room.wait_for(&["fast"], "1500")?;
-    room.cluster.finish()
+    fixture.wait_for(&["fast"], "1500")?;
+    fixture.cluster.finish()
 }
 
 #[test]
 fn a_backup_of_pgbackrest_has_them_as_well() -> Result<()> {
-    let room = Room::new(Wanted::new("spaces-pgbackrest").pgbackrest(), "")?;
-    room.create("fast")?;
-    room.cluster.ctl(&["backup", "create"])?;
-    // pgBackRest tells whole seconds of when it was complete.
-    room.run("SELECT pg_sleep_until(date_trunc('second', now()) + interval '1 second')::text")?;
-    room.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
-    let moment = room.run(NOW)?.concat();
-    room.run("DELETE FROM in_fast WHERE i > 10")?;
-    room.cluster.wait_archived()?;
-    let copy = room.cluster.restore("copy", &["--to", &moment])?;
+    let fixture = Room::new(Wanted::new("spaces-pgbackrest").pgbackrest(), "")?;
+    fixture.create("fast")?;
+    fixture.cluster.ctl(&["backup", "create"])?;
+    // pgBackRest reports the end of a backup in whole seconds.
+    fixture.run("SELECT pg_sleep_until(date_trunc('second', now()) + interval '1 second')::text")?;
+    fixture.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
+    let time = fixture.run(NOW)?.concat();
+    fixture.run("DELETE FROM in_fast WHERE i > 10")?;
+    fixture.cluster.wait_archived()?;
+    let copy = fixture.cluster.restore("copy", &["--to", &time])?;
     let found = copy.sql("SELECT count(*) FROM in_fast")?;
     ensure!(found == ["1500"], "{found:?}");
     copy.remove()?;
-    room.cluster
-        .ctl(&["restore", "--yes", "--to", &moment, "--timeout", LONG])?;
-    room.cluster.wait_healthy(PATIENCE * 2)?;
-    room.wait_for(&["fast"], "1500")?;
-    room.cluster.finish()
+    fixture.cluster
+        .ctl(&["restore", "--yes", "--to", &time, "--timeout", LONG])?;
+    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.wait_for(&["fast"], "1500")?;
+    fixture.cluster.finish()
 }
 
 fn run(cluster: &Cluster, program: &Path, arguments: &[&str]) -> Result<String> {
@@ -233,15 +238,15 @@ fn run(cluster: &Cluster, program: &Path, arguments: &[&str]) -> Result<String> 
     Host::run(command)
 }
 
-/// Of the clients' host, where that volume is not mounted.
-fn restore_a_snapshot(room: &Room) -> Result<()> {
-    let cluster = &room.cluster;
-    let said = cluster.ctl(&["snapshot", "create", "--plain"])?;
-    let uuid = said.lines().find_map(|line| line.strip_prefix("uuid = "));
+/// Restores on the clients' host, where the volume is not mounted.
+fn restore_a_snapshot(fixture: &Room) -> Result<()> {
+    let cluster = &fixture.cluster;
+    let output = cluster.ctl(&["snapshot", "create", "--plain"])?;
+    let uuid = output.lines().find_map(|line| line.strip_prefix("uuid = "));
     let uuid = uuid.context("its name")?;
     wait_until("the snapshot", PATIENCE, || {
         match cluster.ctl(&["snapshot", "status", uuid]) {
-            Ok(said) if said.contains("status = completed") => Ok(()),
+            Ok(output) if output.contains("status = completed") => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })?;
@@ -257,7 +262,7 @@ fn restore_a_snapshot(room: &Room) -> Result<()> {
     let path = |path: &Path| path.display().to_string();
     let (file, into) = (path(&file), path(&data));
     let bin = path(&cluster.members[0].bin);
-    let lay = path(&room.shared.join("fast"));
+    let original = path(&fixture.shared.join("fast"));
     let words = [
         "snapshot",
         "restore",
@@ -268,12 +273,12 @@ fn restore_a_snapshot(room: &Room) -> Result<()> {
         &bin,
     ];
     let refused = run(cluster, &cluster.backup_program(), &words);
-    let why = format!("{:#}", refused.expect_err("it has no place"));
-    ensure!(why.contains(&lay) && !data.exists(), "{why}");
-    let mapping = format!("{lay}={}", fast.display());
+    let message = format!("{:#}", refused.expect_err("the tablespace has no location"));
+    ensure!(message.contains(&original) && !data.exists(), "{message}");
+    let mapping = format!("{original}={}", fast.display());
     let words = [&words[..], &["--tablespace-mapping", &mapping]].concat();
-    let said = run(cluster, &cluster.backup_program(), &words)?;
-    ensure!(said.contains("every file is as it was copied"), "{said}");
+    let output = run(cluster, &cluster.backup_program(), &words)?;
+    ensure!(output.contains("all files match the backup manifest"), "{output}");
     let found = std::fs::read_dir(&fast)?.count();
     ensure!(found == 1, "{found} entries in {}", fast.display());
     Ok(())
@@ -283,64 +288,64 @@ fn restore_a_snapshot(room: &Room) -> Result<()> {
 fn members_and_clusters_are_made_of_incremental_backups_with_their_tablespaces() -> Result<()> {
     let wanted = Wanted::new("spaces-copied").major(17).repository();
     let methods = "clone_methods = [\"repository\", \"basebackup\"]\n";
-    let mut room = Room::new(wanted, methods)?;
-    room.cluster
+    let mut fixture = Room::new(wanted, methods)?;
+    fixture.cluster
         .ctl(&["settings", "set", "incrementals=2", "--yes"])?;
-    room.create("fast")?;
-    room.back_up_a_new_one()?;
-    room.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
-    let told = room.cluster.ctl(&["backup", "create", "-o", "json"])?;
-    ensure!(told.contains("since "), "it is no incremental one: {told}");
-    room.run("INSERT INTO in_fast VALUES (0)")?;
-    room.cluster.wait_archived()?;
+    fixture.create("fast")?;
+    fixture.back_up_a_new_one()?;
+    fixture.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
+    let output = fixture.cluster.ctl(&["backup", "create", "-o", "json"])?;
+    ensure!(output.contains("since "), "it is no incremental one: {output}");
+    fixture.run("INSERT INTO in_fast VALUES (0)")?;
+    fixture.cluster.wait_archived()?;
 
-    // A standby, in the place of what it has.
-    let primary = room.cluster.wait_healthy(PATIENCE)?;
+    // Re-clone a standby over its existing data.
+    let primary = fixture.cluster.wait_healthy(PATIENCE)?;
     let standby = (primary + 1) % 3;
-    let name = room.cluster.members[standby].name.clone();
-    room.cluster.ctl(&["reinit", &name, "--yes"])?;
+    let name = fixture.cluster.members[standby].name.clone();
+    fixture.cluster.ctl(&["reinit", &name, "--yes"])?;
     ensure!(
-        room.cluster.wait_healthy(PATIENCE * 2)? == primary,
-        "another primary"
+        fixture.cluster.wait_healthy(PATIENCE * 2)? == primary,
+        "the primary changed"
     );
-    let log = std::fs::read_to_string(room.cluster.members[standby].log())?;
+    let log = std::fs::read_to_string(fixture.cluster.members[standby].log())?;
     ensure!(
-        log.contains("the copy is there"),
-        "it was copied from a server"
+        log.contains("finished building the standby's data directory"),
+        "the standby was cloned from a server"
     );
-    room.wait_for(&["fast"], "1501")?;
+    fixture.wait_for(&["fast"], "1501")?;
 
-    // A copy for itself has them for itself.
-    let copy = room.cluster.restore("copy", &["--latest"])?;
+    // A standalone restore gets its own tablespace directories.
+    let copy = fixture.cluster.restore("copy", &["--latest"])?;
     let found = copy.sql("SELECT count(*) FROM in_fast")?;
     ensure!(found == ["1501"], "{found:?}");
     copy.remove()?;
 
-    restore_a_snapshot(&room)?;
+    restore_a_snapshot(&fixture)?;
 
-    // A new cluster, when every host is lost and its volumes are new; with one that no backup knows.
-    room.create("late")?;
-    room.cluster.wait_archived()?;
-    for member in &mut room.cluster.members {
+    // A new cluster after every host and volume is lost, with a tablespace that is in no backup.
+    fixture.create("late")?;
+    fixture.cluster.wait_archived()?;
+    for member in &mut fixture.cluster.members {
         member.wipe_disk()?;
         std::fs::remove_dir_all(volume(member))?;
         make_places(member)?;
     }
-    let old = room.cluster.repository();
-    let new = room.cluster.folder.join("repository-2");
+    let old = fixture.cluster.repository();
+    let new = fixture.cluster.folder.join("repository-2");
     std::fs::create_dir(&new)?;
     give_to_postgres(&new)?;
     for member in 0..3 {
         let words = format!("repository = \"{}\"", old.display());
         let own = format!("repository = \"{}\"", new.display());
-        room.cluster.edit_config(member, &words, &own)?;
+        fixture.cluster.edit_config(member, &words, &own)?;
         let first = format!("[bootstrap.restore]\n{words}\n\n[[members]]");
-        room.cluster.edit_config(member, "[[members]]", &first)?;
+        fixture.cluster.edit_config(member, "[[members]]", &first)?;
     }
-    room.cluster.start_all()?;
-    room.cluster.wait_healthy(PATIENCE * 2)?;
-    room.wait_for(&["fast", "late"], "1501")?;
-    ensure!(room.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
-    ensure!(room.left().is_empty(), "{:?}", room.left());
-    room.cluster.finish()
+    fixture.cluster.start_all()?;
+    fixture.cluster.wait_healthy(PATIENCE * 2)?;
+    fixture.wait_for(&["fast", "late"], "1501")?;
+    ensure!(fixture.run("SELECT count(*)::text FROM in_late")? == ["1000"]);
+    ensure!(fixture.left().is_empty(), "{:?}", fixture.left());
+    fixture.cluster.finish()
 }

@@ -1,5 +1,5 @@
-//! A PostgreSQL that ran before us: never killed by an ordinary start, looked at without a change,
-//! refused with the cure, taken over with one restart, and given back.
+//! Takeover of an existing PostgreSQL server: an ordinary start never kills it, a dry run changes
+//! nothing, refusals name the fix, the takeover needs one restart, and it can be rolled back.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use cluster_tests::writer::{self, clock, require_no_overlap};
 use cluster_tests::{Cluster, Member, PATIENCE, Wanted, orphans, programs, wait_until};
 use nix::sys::signal::Signal;
 
-/// A clone on a busy machine, beside everything else.
+/// Enough for a clone on a busy machine.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 
-/// A line of the old server's hba that only it knows.
+/// A `pg_hba.conf` rule that only the old server has.
 const OWN_RULE: &str = "host all app_reader 192.0.2.0/24 scram-sha-256";
 
 /// A server in the data directory of a member, started by hand.
@@ -26,7 +26,7 @@ pub(crate) struct Old {
 }
 
 impl Old {
-    /// Makes it with `initdb` arguments and lines of configuration, and starts it.
+    /// Runs `initdb` with these arguments, appends the configuration, and starts the server.
     pub(crate) fn start(member: &Member, initdb: &[&str], configuration: &str) -> Result<Old> {
         let data = member.data_dir();
         let mut make = tool(member, "initdb");
@@ -56,7 +56,7 @@ impl Old {
         Old::start_again(member)
     }
 
-    /// Starts what lies in the data directory, by hand.
+    /// Starts the existing data directory by hand.
     pub(crate) fn start_again(member: &Member) -> Result<Old> {
         let (data, log) = (member.data_dir(), member.volume().join("old.log"));
         let mut start = tool(member, "pg_ctl");
@@ -66,7 +66,7 @@ impl Old {
         Old::found(member)
     }
 
-    /// The one that runs.
+    /// Describes the server that is running.
     pub(crate) fn found(member: &Member) -> Result<Old> {
         let log = member.volume().join("old.log");
         let pid = member.postmaster_pid()?;
@@ -83,7 +83,7 @@ pub(crate) fn tool(member: &Member, name: &str) -> std::process::Command {
     member.host.command_as_postgres(&member.bin.join(name))
 }
 
-/// What people had on it: a table, a role, a slot.
+/// Creates typical user objects: tables, a role and a slot.
 pub(crate) fn fill(cluster: &Cluster) -> Result<()> {
     for sql in [
         "CREATE TABLE kept AS SELECT g AS number FROM generate_series(1, 1000) g",
@@ -97,8 +97,8 @@ pub(crate) fn fill(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// All names, and the contents of the files on top, where configuration, signals and states are. (A
-/// running server writes to its tables by itself: hint bits, statistics.)
+/// All file names, and the contents of the top-level files, which hold configuration, signals and
+/// state. Tables are excluded because a running server writes hint bits and statistics.
 pub(crate) fn print_of(folder: &Path) -> Result<String> {
     let mut find = std::process::Command::new("sh");
     find.args([
@@ -110,7 +110,7 @@ pub(crate) fn print_of(folder: &Path) -> Result<String> {
     Host::run(find)
 }
 
-/// The old server runs on as it did, and nothing of its directory changed.
+/// Checks that the old server still runs and its directory is unchanged.
 pub(crate) fn is_untouched(member: &Member, old: &Old, before: &str) -> Result<()> {
     ensure!(
         member.postmaster_pid()? == old.pid,
@@ -129,10 +129,10 @@ fn a_strangers_server_is_never_touched_by_an_ordinary_start_or_a_dry_run() -> Re
     fill(&cluster)?;
     cluster.sql(0, "CHECKPOINT")?;
     let member = &cluster.members[0];
-    // One look first: a new session may write caches of the catalogue.
+    // One dry run first, because a new session may write catalog caches.
     member.run_daemon(&["--take-over", "--dry-run"])?;
     let before = print_of(&member.data_dir())?;
-    let (is_possible, said) = member.run_daemon(&["--take-over", "--dry-run"])?;
+    let (is_possible, output) = member.run_daemon(&["--take-over", "--dry-run"])?;
     for word in [
         "work_mem = '7168'",
         "max_connections = '63'",
@@ -140,17 +140,17 @@ fn a_strangers_server_is_never_touched_by_an_ordinary_start_or_a_dry_run() -> Re
         "of_somebody (physical, idle)",
         "app_reader",
         "listen_addresses (was '*')",
-        "The gap, estimated",
-        "s without writes; measured and shown when it is done",
-        "two CHECKPOINTs right before the stop",
-        "EMPTIED, as at every later start of a primary: postgres.public.scratch",
-        "The way back",
+        "Estimated downtime",
+        "s without writes; the actual downtime is reported afterwards",
+        "two CHECKPOINTs just before the shutdown",
+        "EMPTIED, now and at every later start of a primary: postgres.public.scratch",
+        "Rollback steps",
         "standby.signal",
-        "It can be taken over",
+        "This server can be taken over",
     ] {
-        ensure!(said.contains(word), "nothing about {word:?}: {said}");
+        ensure!(output.contains(word), "nothing about {word:?}: {output}");
     }
-    ensure!(is_possible, "refused: {said}");
+    ensure!(is_possible, "refused: {output}");
     let data_dir = member.data_dir().display().to_string();
     let (is_done, file) = member.run_daemon(&["--generate-config", &data_dir])?;
     let bin_dir = member.bin.display().to_string();
@@ -168,14 +168,14 @@ fn a_strangers_server_is_never_touched_by_an_ordinary_start_or_a_dry_run() -> Re
     cluster.members[0].start()?;
     let code = cluster.members[0].wait_for_end(PATIENCE)?;
     let log = fs::read_to_string(cluster.members[0].log())?;
-    ensure!(code != 0, "it started beside a stranger's server");
+    ensure!(code != 0, "the daemon started next to an unmanaged server");
     ensure!(
         log.contains("--take-over --dry-run"),
-        "no way out is said: {log}"
+        "the log names no remedy: {log}"
     );
     is_untouched(&cluster.members[0], &old, &before)?;
     ensure!(cluster.sql(0, "SELECT count(*)::text FROM kept")? == ["1000"]);
-    cluster.expect_error("was never this cluster's");
+    cluster.expect_error("does not belong to this cluster");
     cluster.finish()
 }
 
@@ -189,20 +189,20 @@ fn what_cannot_be_taken_over_is_refused_all_at_once_with_the_cures() -> Result<(
     )?;
     cluster.sql(0, "ALTER SYSTEM SET recovery_target_xid = '99999'")?;
     let member = &cluster.members[0];
-    let (is_possible, said) = member.run_daemon(&["--take-over", "--dry-run"])?;
-    ensure!(!is_possible, "the exit code says yes: {said}");
+    let (is_possible, output) = member.run_daemon(&["--take-over", "--dry-run"])?;
+    ensure!(!is_possible, "the dry run succeeded: {output}");
     for word in [
-        "wal_level = minimal: such a server cannot start in recovery",
+        "wal_level = minimal prevents starting in recovery",
         "ALTER SYSTEM SET wal_level = 'replica'",
         "neither data checksums nor wal_log_hints",
         "ALTER SYSTEM SET wal_log_hints = on",
         "recovery_target_xid = '99999'",
         "ALTER SYSTEM RESET recovery_target_xid",
     ] {
-        ensure!(said.contains(word), "nothing about {word:?}: {said}");
+        ensure!(output.contains(word), "nothing about {word:?}: {output}");
     }
-    let (is_done, said) = member.run_daemon(&["--take-over", "--yes"])?;
-    ensure!(!is_done && said.contains("it is not taken over"), "{said}");
+    let (is_done, output) = member.run_daemon(&["--take-over", "--yes"])?;
+    ensure!(!is_done && output.contains("cannot take over the server"), "{output}");
     ensure!(
         member.postmaster_pid()? == old.pid,
         "the server was restarted"
@@ -222,13 +222,13 @@ fn take_over(cluster: &mut Cluster) -> Result<Old> {
     Ok(old)
 }
 
-/// The gap that the daemon measured, from its log.
+/// The outage that the daemon measured, from its log.
 pub(crate) fn told_gap(member: &Member) -> Result<Duration> {
     let text = fs::read_to_string(member.log())?;
     let line = text
         .lines()
-        .find(|line| line.contains("taken over with one restart"))
-        .context("the gap is not told")?;
+        .find(|line| line.contains("takeover completed with one restart"))
+        .context("the outage is not logged")?;
     eprintln!("{line}");
     let (_, rest) = line.split_once("gap_ms=").context("gap_ms")?;
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
@@ -246,7 +246,7 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
     for other in &mut cluster.members[1..] {
         other.start()?;
     }
-    wait_until("writers at work", PATIENCE, || match writers.count() {
+    wait_until("the writers are writing", PATIENCE, || match writers.count() {
         rows if rows >= 100 => Ok(()),
         rows => Err(format!("{rows} rows")),
     })?;
@@ -254,7 +254,7 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
     let primary = cluster.wait_healthy(LONG)?;
     ensure!(primary == 0, "{primary} is primary");
     let until = clock();
-    wait_until("writers at work again", PATIENCE, || {
+    wait_until("the writers resume", PATIENCE, || {
         let newest = writers.newest_after(until);
         newest.map(drop).ok_or_else(|| "no row since".to_owned())
     })?;
@@ -262,16 +262,16 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
     require_no_overlap(&history)?;
     ensure!(cluster.missing(0, &history)?.is_empty(), "rows are lost");
     let (gap, outage) = (told_gap(&cluster.members[0])?, history.outage(began, until));
-    eprintln!("gap told {gap:?}, outage seen by writers {outage:?}");
+    eprintln!("reported outage {gap:?}, outage seen by writers {outage:?}");
     ensure!(
         outage + Duration::from_millis(300) > gap,
-        "told more than was seen"
+        "the reported outage exceeds the observed one"
     );
     ensure!(
         outage < gap + Duration::from_secs(3),
-        "told {gap:?}, seen {outage:?}"
+        "reported {gap:?}, observed {outage:?}"
     );
-    // One restart: each of the two was started once, and the cluster is on its second timeline.
+    // One restart: the old and the new server each started once, and the cluster is on timeline 2.
     let new = cluster.members[0]
         .state_dir()
         .join("postgres/postgresql.log");
@@ -302,14 +302,14 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
     cluster.finish()
 }
 
-/// A gate that is open on disk may be a moment away from being open in the server.
+/// Retries, because the server may open its gate slightly after the file on disk does.
 pub(crate) fn wait_for_everything(cluster: &Cluster, member: usize) -> Result<()> {
     wait_until("all of the old server is there", PATIENCE, || {
         has_everything(cluster, member).map_err(|error| format!("{error:#}"))
     })
 }
 
-/// Rows, parameters, role and access rule of the old server.
+/// Checks the rows, parameters, role and access rule of the old server.
 pub(crate) fn has_everything(cluster: &Cluster, member: usize) -> Result<()> {
     let rule = "SELECT count(*)::text FROM pg_hba_file_rules WHERE user_name = '{app_reader}'";
     for (sql, wanted) in [
@@ -334,13 +334,13 @@ fn the_printed_way_back_leads_to_the_old_server_with_everything_written_since() 
     take_over(&mut cluster)?;
     cluster.wait_healthy(LONG)?;
     cluster.sql(0, "INSERT INTO kept VALUES (1001)")?;
-    for place in [1, 2, 0] {
-        if place == 0 {
+    for index in [1, 2, 0] {
+        if index == 0 {
             let guard = cluster.members[0].guard_pid()?;
             cluster.members[0].terminate_daemon()?;
             signal(guard, Signal::SIGTERM)?;
         } else {
-            cluster.members[place].kill_host()?;
+            cluster.members[index].kill_host()?;
         }
     }
     let member = &cluster.members[0];
@@ -389,10 +389,10 @@ fn a_take_over_that_waits_for_the_group_can_be_ended_without_a_trace() -> Result
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     let log = cluster.members[0].log();
     wait_until("it waits for the others", PATIENCE, || {
-        let said = fs::read_to_string(&log).unwrap_or_default();
-        match said.contains("waiting for m2") {
+        let output = fs::read_to_string(&log).unwrap_or_default();
+        match output.contains("waiting for m2") {
             true => Ok(()),
-            false => Err(said),
+            false => Err(output),
         }
     })?;
     ensure!(cluster.sql(0, "SELECT count(*)::text FROM kept")? == ["1000"]);
@@ -422,10 +422,10 @@ fn a_guard_of_the_service_manager_waits_for_a_strangers_server_and_serves_after_
     guard.args(["--user", "postgres"]);
     let mut guard = orphans::spawn(guard.stderr(log_file(&log)?)).context("a guard")?;
     wait_until("the guard waits", PATIENCE, || {
-        let said = fs::read_to_string(&log).unwrap_or_default();
-        match said.contains("it is left alone") {
+        let output = fs::read_to_string(&log).unwrap_or_default();
+        match output.contains("the guard will not kill it") {
             true => Ok(()),
-            false => Err(said),
+            false => Err(output),
         }
     })?;
     ensure!(member.postmaster_pid()? == old.pid, "it was touched");
@@ -450,7 +450,7 @@ fn newer_majors_are_taken_over_too() -> Result<()> {
         take_over(&mut cluster)?;
         cluster.wait_primary(PATIENCE)?;
         wait_for_everything(&cluster, 0).with_context(|| format!("on {major}"))?;
-        wait_until("the gap is told", PATIENCE, || {
+        wait_until("the outage is logged", PATIENCE, || {
             told_gap(&cluster.members[0]).map_err(|error| format!("{error:#}"))
         })?;
         cluster.finish()?;

@@ -1,5 +1,5 @@
-//! Standbys that an old primary has already: taken over with their data, after it; refused when they
-//! are none of it, or when nothing shows that they still are.
+//! Existing standbys are taken over with their data, after their primary. They are refused if they
+//! belong to another database or cannot be shown to follow it.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -18,26 +18,27 @@ use crate::takeover::{
     LONG, Old, fill, has_everything, is_untouched, print_of, told_gap, tool, wait_for_everything,
 };
 
-/// A file in a standby's directory that no copy of the primary's has.
+/// A marker file that a clone of the primary would lack.
 const MARK: &str = "only-here";
 
-/// Copies the old primary of one member to another, with more arguments, and starts it as its standby.
-fn standby_of(cluster: &Cluster, from: usize, place: usize, more: &[String]) -> Result<Old> {
-    let member = &cluster.members[place];
+/// Clones one member's old primary to another member, with extra arguments, and starts it as a
+/// standby.
+fn standby_of(cluster: &Cluster, from: usize, index: usize, more: &[String]) -> Result<Old> {
+    let member = &cluster.members[index];
     let mut copy = tool(member, "pg_basebackup");
     copy.args(["-h", &cluster.members[from].host.address, "-U", "postgres"]);
     copy.arg("-D").arg(member.data_dir());
     copy.args(["-c", "fast", "-X", "stream", "-R", "-C", "-S", "old_slot"]);
     copy.args(more);
     Host::run(copy)?;
-    // Its socket would lie beside the old primary's.
+    // Otherwise its socket would be in the old primary's directory.
     let config = member.data_dir().join("postgresql.conf");
     let socket = member.volume().display().to_string();
     let text = fs::read_to_string(&config)? + &format!("unix_socket_directories = '{socket}'\n");
     fs::write(&config, text)?;
     fs::write(member.data_dir().join(MARK), "kept")?;
     let old = Old::start_again(member)?;
-    streams(cluster, place)?;
+    streams(cluster, index)?;
     Ok(old)
 }
 
@@ -47,9 +48,9 @@ fn ctl(member: &Member, words: &[&str]) -> Result<()> {
     Host::run(command).map(drop)
 }
 
-fn streams(cluster: &Cluster, place: usize) -> Result<()> {
+fn streams(cluster: &Cluster, index: usize) -> Result<()> {
     wait_until("the old standby streams", PATIENCE, || {
-        let found = cluster.sql(place, "SELECT status FROM pg_stat_wal_receiver");
+        let found = cluster.sql(index, "SELECT status FROM pg_stat_wal_receiver");
         match found.as_deref() {
             Ok([status]) if status == "streaming" => Ok(()),
             other => Err(format!("{other:?}")),
@@ -57,7 +58,7 @@ fn streams(cluster: &Cluster, place: usize) -> Result<()> {
     })
 }
 
-/// The old primary on the first member, its standby on the second, nothing on the third.
+/// The old primary on the first member, its standby on the second, and nothing on the third.
 fn old_pair(cluster: &Cluster) -> Result<(Old, Old)> {
     let primary = Old::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(cluster)?;
@@ -68,10 +69,10 @@ fn old_pair(cluster: &Cluster) -> Result<(Old, Old)> {
 fn says(member: &Member, word: &str) -> Result<()> {
     let log = member.log();
     wait_until(word, PATIENCE, || {
-        let said = fs::read_to_string(&log).unwrap_or_default();
-        match said.contains(word) {
+        let output = fs::read_to_string(&log).unwrap_or_default();
+        match output.contains(word) {
             true => Ok(()),
-            false => Err(said),
+            false => Err(output),
         }
     })
 }
@@ -81,23 +82,23 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     let mut cluster = Wanted::new("take-over-standby").make()?;
     let (_primary, standby) = old_pair(&cluster)?;
     let member = &cluster.members[1];
-    let (is_possible, said) = member.run_daemon(&["--take-over", "--dry-run"])?;
+    let (is_possible, output) = member.run_daemon(&["--take-over", "--dry-run"])?;
     for word in [
-        "a standby: streams from ",
+        "standby: streaming from ",
         "primary_conninfo (was not shown)",
         "primary_slot_name (was 'old_slot')",
-        "it follows the cluster's primary",
-        "It can be taken over, before its primary is",
+        "the standby follows the cluster's primary",
+        "This standby can be taken over",
     ] {
-        ensure!(said.contains(word), "nothing about {word:?}: {said}");
+        ensure!(output.contains(word), "nothing about {word:?}: {output}");
     }
-    ensure!(is_possible, "refused: {said}");
-    let (_, said) = cluster.members[0].run_daemon(&["--take-over", "--dry-run"])?;
+    ensure!(is_possible, "refused: {output}");
+    let (_, output) = cluster.members[0].run_daemon(&["--take-over", "--dry-run"])?;
     for word in [
-        "on a member's host it is taken over",
-        "slot `old_slot` stays",
+        "if it is on a member's host, run clusterd --take-over there first",
+        "slot `old_slot` is kept",
     ] {
-        ensure!(said.contains(word), "nothing about {word:?}: {said}");
+        ensure!(output.contains(word), "nothing about {word:?}: {output}");
     }
     let data = member.data_dir();
     let before = data.metadata()?.ino();
@@ -112,7 +113,7 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     let primary = cluster.wait_healthy(LONG)?;
     ensure!(primary == 0, "{primary} is primary");
     let until = clock();
-    wait_until("writers at work again", PATIENCE, || {
+    wait_until("the writers resume", PATIENCE, || {
         let newest = writers.newest_after(until);
         newest.map(drop).ok_or_else(|| "no row since".to_owned())
     })?;
@@ -120,10 +121,10 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
     require_no_overlap(&history)?;
     let (gap, outage) = (told_gap(&cluster.members[0])?, history.outage(began, until));
     let gaps = history.gaps(began, until, gap.mul_f64(0.6));
-    eprintln!("gap told {gap:?}, outage {outage:?}, gaps of that size {gaps:?}");
+    eprintln!("reported outage {gap:?}, observed {outage:?}, gaps of that size {gaps:?}");
     ensure!(gaps.len() == 1, "not one gap: {gaps:?}");
 
-    // The very directory, never copied: started once by them and once by us.
+    // The same directory, never cloned: started once by hand and once by clusterd.
     ensure!(data.metadata()?.ino() == before, "another directory");
     ensure!(
         fs::read_to_string(data.join(MARK))? == "kept",
@@ -145,24 +146,24 @@ fn an_old_standby_is_taken_over_with_its_data_after_its_primary() -> Result<()> 
             }
         })?;
     }
-    // A member like any other.
+    // It is an ordinary member now.
     cluster.ctl(&["switchover", "--to", "m2", "--yes"])?;
-    ensure!(cluster.wait_healthy(LONG)? == 1, "another primary");
+    ensure!(cluster.wait_healthy(LONG)? == 1, "the primary changed");
     ensure!(cluster.missing(1, &history)?.is_empty(), "rows are lost");
     has_everything(&cluster, 1)?;
     cluster.finish()
 }
 
-/// All members of a scenario share one file system, so the standby has its tablespace elsewhere; and a
-/// clone, which needs the same path, is not made here.
+/// All members share one file system, so the standby's tablespace is elsewhere. A clone would need
+/// the same path, so none is made here.
 #[test]
 fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> {
     let mut cluster = Wanted::new("take-over-space").members(2, 1).make()?;
     Old::start(&cluster.members[0], &["--data-checksums"], "")?;
     fill(&cluster)?;
-    let spaces = [0, 1].map(|place: usize| cluster.members[place].volume().join("space"));
-    for (place, space) in spaces.iter().enumerate() {
-        let host = &cluster.members[place].host;
+    let spaces = [0, 1].map(|index: usize| cluster.members[index].volume().join("space"));
+    for (index, space) in spaces.iter().enumerate() {
+        let host = &cluster.members[index].host;
         let mut make = host.command_as_postgres(Path::new("mkdir"));
         make.arg(space);
         Host::run(make)?;
@@ -175,15 +176,15 @@ fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> 
     cluster.sql(0, "CREATE TABLE far TABLESPACE fast AS SELECT 1 AS x")?;
     let mapping = ["-T".to_owned(), format!("{of_primary}={of_standby}")];
     standby_of(&cluster, 0, 1, &mapping)?;
-    let (_, said) = cluster.members[1].run_daemon(&["--take-over", "--dry-run"])?;
-    ensure!(said.contains(&format!("fast at {of_standby}")), "{said}");
+    let (_, output) = cluster.members[1].run_daemon(&["--take-over", "--dry-run"])?;
+    ensure!(output.contains(&format!("fast at {of_standby}")), "{output}");
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    ensure!(cluster.wait_healthy(LONG)? == 0, "another primary");
+    ensure!(cluster.wait_healthy(LONG)? == 0, "the primary changed");
     cluster.sql(0, "INSERT INTO far VALUES (2)")?;
     cluster.ctl(&["switchover", "--to", "m2", "--yes"])?;
-    ensure!(cluster.wait_healthy(LONG)? == 1, "another primary");
+    ensure!(cluster.wait_healthy(LONG)? == 1, "the primary changed");
     for member in [0, 1] {
         wait_for_everything(&cluster, member)?;
         ensure!(cluster.sql(member, "SELECT count(*)::text FROM far")? == ["2"]);
@@ -218,7 +219,7 @@ fn the_printed_way_back_of_a_standby_leads_to_the_old_one() -> Result<()> {
             Host::run(shell)?;
         }
     }
-    // The primary lets its old standby in still, because the rule for it was imported.
+    // The primary still admits its old standby, because that rule was imported.
     streams(&cluster, 1)?;
     ensure!(cluster.sql(1, "SHOW primary_conninfo")? == wanted);
     ensure!(cluster.sql(1, "SHOW cluster_name")? == [""]);
@@ -232,33 +233,33 @@ fn a_standby_of_another_database_is_refused_and_nothing_is_touched() -> Result<(
     fill(&cluster)?;
     Old::start(&cluster.members[2], &["--data-checksums"], "")?;
     let standby = standby_of(&cluster, 2, 1, &[])?;
-    // The member on the stranger's host has its own, empty place.
+    // The member on the unrelated server's host gets its own empty directory.
     let file = cluster.members[2].config_file();
     let theirs = cluster.members[2].data_dir().display().to_string();
     let text = fs::read_to_string(&file)?
         .replace(&theirs, &format!("{theirs}-of-the-member"))
         .replace("port = 5432", "port = 5433");
     write_private(&file, &text)?;
-    for place in [0, 1] {
-        let (is_possible, said) =
-            cluster.members[place].run_daemon(&["--take-over", "--dry-run"])?;
-        ensure!(is_possible, "alone each of them is in order: {said}");
+    for index in [0, 1] {
+        let (is_possible, output) =
+            cluster.members[index].run_daemon(&["--take-over", "--dry-run"])?;
+        ensure!(is_possible, "each server alone should pass: {output}");
     }
-    let before = [0, 1].map(|place: usize| print_of(&cluster.members[place].data_dir()));
+    let before = [0, 1].map(|index: usize| print_of(&cluster.members[index].data_dir()));
     let [Ok(of_primary), Ok(of_standby)] = before else {
         bail!("{before:?}");
     };
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    for place in [0, 1] {
+    for index in [0, 1] {
         says(
-            &cluster.members[place],
-            "is no standby of the database that m1 brings",
+            &cluster.members[index],
+            "is not a standby of the database on m1",
         )?;
     }
-    for place in [0, 1] {
-        cluster.members[place].terminate_daemon()?;
+    for index in [0, 1] {
+        cluster.members[index].terminate_daemon()?;
     }
     is_untouched(&cluster.members[0], &primary, &of_primary)?;
     is_untouched(&cluster.members[1], &standby, &of_standby)?;
@@ -273,7 +274,7 @@ fn an_old_standby_that_has_followed_the_new_primary_by_itself_keeps_its_data() -
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
-    says(&cluster.members[1], "goes on as it is until its primary")?;
+    says(&cluster.members[1], "keeps running until its primary")?;
     cluster.members[1].stop_daemon()?;
     wait_until("it follows", LONG, || {
         let found = cluster.sql(1, "SELECT received_tli::text FROM pg_stat_wal_receiver");
@@ -288,7 +289,7 @@ fn an_old_standby_that_has_followed_the_new_primary_by_itself_keeps_its_data() -
     );
     cluster.sql(0, "INSERT INTO kept VALUES (1001)")?;
     cluster.members[1].continue_daemon()?;
-    ensure!(cluster.wait_healthy(LONG)? == 0, "another primary");
+    ensure!(cluster.wait_healthy(LONG)? == 0, "the primary changed");
     let data = cluster.members[1].data_dir();
     ensure!(data.metadata()?.ino() == before, "another directory");
     ensure!(fs::read_to_string(data.join(MARK))? == "kept");
@@ -296,8 +297,7 @@ fn an_old_standby_that_has_followed_the_new_primary_by_itself_keeps_its_data() -
     cluster.finish()
 }
 
-/// The worst of what may happen while it waits: the timeline it gets is the one that the cluster's
-/// first primary gets, too.
+/// The worst case while it waits: it gets the same timeline ID as the cluster's first primary.
 #[test]
 fn a_standby_that_somebody_promotes_while_it_waits_is_left_alone() -> Result<()> {
     let mut cluster = Wanted::new("take-over-promoted").make()?;
@@ -309,15 +309,15 @@ fn a_standby_that_somebody_promotes_while_it_waits_is_left_alone() -> Result<()>
     cluster.sql(1, "INSERT INTO kept VALUES (-1)")?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     let code = cluster.members[1].wait_for_end(PATIENCE)?;
-    ensure!(code != 0, "it went on");
-    says(&cluster.members[1], "somebody has promoted it")?;
-    cluster.expect_error("somebody has promoted it");
-    ensure!(cluster.wait_streaming(1, LONG)? == 0, "another primary");
+    ensure!(code != 0, "the daemon exited successfully");
+    says(&cluster.members[1], "it has been promoted")?;
+    cluster.expect_error("it has been promoted");
+    ensure!(cluster.wait_streaming(1, LONG)? == 0, "the primary changed");
     let member = &cluster.members[1];
     ensure!(member.postmaster_pid()? == standby.pid, "it was restarted");
     ensure!(member.guard_pid().is_err(), "a guard was started");
-    for (place, rows) in [(0, "1000"), (1, "1001")] {
-        ensure!(cluster.sql(place, "SELECT count(*)::text FROM kept")? == [rows]);
+    for (index, rows) in [(0, "1000"), (1, "1001")] {
+        ensure!(cluster.sql(index, "SELECT count(*)::text FROM kept")? == [rows]);
     }
     cluster.finish()
 }
@@ -329,7 +329,7 @@ fn a_standby_that_was_run_out_of_recovery_is_refused_because_it_cannot_stream() 
     let member = &cluster.members[1];
     let file = member.data_dir().join("standby.signal");
     ctl(member, &["-m", "fast", "stop"])?;
-    // Somebody takes the file away for a moment: the same timeline, and other WAL on it.
+    // Briefly removing the file produces different WAL on the same timeline.
     fs::rename(&file, member.volume().join("signal"))?;
     ctl(member, &["-w", "-l", "/dev/null", "start"])?;
     cluster.sql(1, "INSERT INTO kept VALUES (-1)")?;
@@ -337,24 +337,24 @@ fn a_standby_that_was_run_out_of_recovery_is_refused_because_it_cannot_stream() 
     ctl(member, &["-m", "fast", "stop"])?;
     fs::rename(member.volume().join("signal"), &file)?;
     let old = Old::start_again(member)?;
-    // One look first: a new session may write caches of the catalogue.
+    // One dry run first, because a new session may write catalog caches.
     cluster.members[1].run_daemon(&["--take-over", "--dry-run"])?;
     let before = print_of(&cluster.members[1].data_dir())?;
-    // It may stream for a moment, until it reads what does not fit; never for good.
+    // It may stream briefly, until it reads a record that does not fit.
     wait_until("it is refused", PATIENCE, || {
         let member = &mut cluster.members[1];
         let ended = member
             .start_with(&["--take-over", "--yes"])
             .and_then(|()| member.wait_for_end(Duration::from_secs(10)));
-        let said = fs::read_to_string(member.log()).unwrap_or_default();
+        let output = fs::read_to_string(member.log()).unwrap_or_default();
         match ended {
-            Ok(code) if code != 0 && said.contains("it does not stream") => Ok(()),
-            Ok(_) => Err(said),
+            Ok(code) if code != 0 && output.contains("the standby is not streaming, so its WAL") => Ok(()),
+            Ok(_) => Err(output),
             Err(_) => Err(format!("{:?}", member.terminate_daemon())),
         }
     })?;
     let member = &cluster.members[1];
     is_untouched(member, &old, &before)?;
-    cluster.expect_error("it is not taken over");
+    cluster.expect_error("cannot take over the server");
     cluster.finish()
 }

@@ -95,8 +95,8 @@ fn local_commands_work_with_client_certificates_an_allowlist_and_a_config_direct
         leave
             .env_remove("CLUSTERD_CONFIG")
             .env("MAINPID", member.daemon_pid()?.to_string());
-        let said = Host::run(leave)?;
-        ensure!(said.contains("PostgreSQL is stopped"), "{said}");
+        let output = Host::run(leave)?;
+        ensure!(output.contains("PostgreSQL is stopped"), "{output}");
         Ok(())
     })?;
     cluster.finish()

@@ -21,15 +21,15 @@ fn a_faster_preset_needs_faster_raft_timers_on_every_member() -> Result<()> {
         );
     }
     let epoch = json(&cluster, &["status"])?["epoch"].clone();
-    for place in 0..3 {
-        let name = &cluster.members[place].name;
+    for index in 0..3 {
+        let name = &cluster.members[index].name;
         let refused = ctl(&cluster, &set)?;
         ensure!(
             refused.code == Some(3) && refused.stderr.contains(name),
             "{refused:?}"
         );
-        cluster.edit_config(place, "preset =", "raft_preset = \"lan\"\npreset =")?;
-        cluster.members[place].upgrade()?;
+        cluster.edit_config(index, "preset =", "raft_preset = \"lan\"\npreset =")?;
+        cluster.members[index].upgrade()?;
         cluster.ctl(&["wait", "--healthy"])?;
     }
     eventually("the preset is accepted", || cluster.ctl(&set))?;

@@ -45,9 +45,9 @@ fn members_with_full_state_volumes_report_it_and_still_fail_over() -> Result<()>
     let standby = 1 - primary;
     cluster.sql(primary, "CREATE TABLE kept AS SELECT 7 AS n")?;
 
-    let names = [standby, 2].map(|place| cluster.members[place].name.clone());
+    let names = [standby, 2].map(|index| cluster.members[index].name.clone());
     let [blocks, inodes] =
-        [standby, 2].map(|place| cluster.members[place].state_dir().join("ballast"));
+        [standby, 2].map(|index| cluster.members[index].state_dir().join("ballast"));
     let mut ballast = File::create(&blocks)?;
     while ballast.write_all(&[0; 4096]).is_ok() {}
     drop(ballast);
@@ -94,8 +94,8 @@ fn an_unwritable_or_hanging_state_volume_is_reported() -> Result<()> {
     // A daemon exits when a Raft write hangs, so let the leadership leave the primary first.
     let witness = eventually("a witness leads", || {
         let leader = json(&cluster, &["status"])?["raft_leader"].clone();
-        let place = (1..3).find(|place| leader == cluster.members[*place].name);
-        Ok(&cluster.members[3 - place.context("no witness leads")?])
+        let index = (1..3).find(|index| leader == cluster.members[*index].name);
+        Ok(&cluster.members[3 - index.context("no witness leads")?])
     })?;
     fs::set_permissions(database.state_dir(), Permissions::from_mode(0o500))?;
     wait_check(
