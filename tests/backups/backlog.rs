@@ -1,7 +1,7 @@
-//! How fast WAL that has waited is archived: by ours, and by pgBackRest's asynchronous `archive-push`.
+//! Compares how fast Matriarch and pgBackRest's asynchronous `archive-push` archive a WAL backlog.
 //!
-//! Two running servers write the same rows while nothing can be archived; then the way is free, and the clock runs until
-//! nothing waits. The archiver sleeps by then, and is woken by the end of one more segment.
+//! Both servers write the same rows while archiving fails. Then archiving is unblocked and timed
+//! until the backlog is empty. The archiver is asleep by then, so a segment switch wakes it.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,17 +13,17 @@ use cluster_tests::member::give_to_postgres;
 use crate::room::Room;
 use crate::tool::{self, Tool};
 
-/// Rows of a statement, about 25 MB of WAL.
+/// Rows per statement; about 25 MB of WAL.
 const ROWS: u32 = 100_000;
 const STATEMENTS: u32 = 40;
 
-/// The archiver tries three times with a second between, and then sleeps: see `pgarch.c`, PGARCH_MAX_RETRIES.
+/// The archiver tries three times, a second apart, and then sleeps; see `pgarch.c`.
 const ASLEEP: Duration = Duration::from_secs(6);
 
-/// Longest time for all of it.
+/// Timeout for archiving the backlog.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// A server of nobody's, for pgBackRest.
+/// An unmanaged server that archives with pgBackRest.
 pub struct Plain<'a> {
     room: &'a Room,
     folder: PathBuf,
@@ -31,11 +31,11 @@ pub struct Plain<'a> {
 }
 
 impl Plain<'_> {
-    /// Started, with a stanza, and with nothing archived.
-    pub fn start(room: &Room, processes: u32) -> Result<Plain<'_>> {
-        let folder = room.folder().join("plain");
+    /// Starts the server with archiving blocked, and creates the stanza.
+    pub fn start(fixture: &Room, processes: u32) -> Result<Plain<'_>> {
+        let folder = fixture.folder().join("plain");
         let plain = Plain {
-            room,
+            room: fixture,
             folder,
             processes,
         };
@@ -44,10 +44,10 @@ impl Plain<'_> {
             std::fs::create_dir(&folder)?;
             give_to_postgres(&folder)?;
         }
-        let member = room.member();
+        let member = fixture.member();
         let mut make = member.host.command_as_postgres(&member.bin.join("initdb"));
-        // As ours has them.
-        let size = room.segment_bytes()? >> 20;
+        // Use the same segment size as the Matriarch server.
+        let size = fixture.segment_bytes()? >> 20;
         make.arg(format!("--wal-segsize={size}"));
         make.args(["-k", "-D"]).arg(plain.data());
         Host::run(make)?;
@@ -83,7 +83,7 @@ impl Plain<'_> {
         )
     }
 
-    /// Unit: megabytes a second.
+    /// Measures pgBackRest's archiving rate, in MB/s.
     pub fn run(&self) -> Result<f64> {
         let config = self.config();
         let set = |command: &str| {
@@ -103,14 +103,14 @@ impl Plain<'_> {
             .until_archived(&self.data(), &self.data(), &repository)
     }
 
-    /// Stopped; its files go with the room.
+    /// Stops the server. Its files are removed with the cluster.
     pub fn stop(self) -> Result<()> {
         self.room.stop(&self.data())
     }
 }
 
 impl Room {
-    /// What ours archives. Unit: megabytes a second.
+    /// Measures Matriarch's archiving rate, in MB/s.
     pub fn run_archive(&self) -> Result<f64> {
         let repository = self.repository();
         let allow = |mode: &str| {
@@ -151,11 +151,11 @@ impl Room {
             Ok(names.collect())
         };
         let all = waiting()?;
-        ensure!(all.len() > 40, "only {all:?} have waited");
+        ensure!(all.len() > 40, "the backlog is too small: {all:?}");
         let began = Instant::now();
         self.psql(socket, "SELECT pg_switch_wal()")?;
         while !waiting()?.is_empty() {
-            ensure!(began.elapsed() < PATIENCE, "{:?} still wait", waiting()?);
+            ensure!(began.elapsed() < PATIENCE, "{:?} are still not archived", waiting()?);
             std::thread::sleep(Duration::from_millis(20));
         }
         let took = began.elapsed().as_secs_f64();
@@ -171,7 +171,7 @@ impl Room {
         Ok((bytes >> 20) as f64 / took)
     }
 
-    /// One after the other, in turns.
+    /// Measures both tools in alternating order.
     pub fn compare_archives(&self, rounds: usize, processes: u32) -> Result<[(Tool, Vec<f64>); 2]> {
         let plain = Plain::start(self, processes)?;
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());

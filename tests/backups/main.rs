@@ -1,8 +1,9 @@
-//! `cargo xtask bench backup`: how long a base backup takes, and a restore until the first answer, beside pgBackRest and plain
-//! `pg_basebackup`; and how fast WAL is archived.
+//! `cargo xtask bench backup`: compares base backup time, restore time to the first query, and WAL
+//! archiving rate with pgBackRest and `pg_basebackup`.
 //!
-//! All copy the same running server into directories of the same volume, compressed alike, in turns whose order changes,
-//! so that whatever else the machine does hits all. Figures of a development build mean nothing.
+//! All tools back up the same running server to the same volume with the same compression. Their
+//! order rotates, so that background load affects them equally. Results are meaningful only for a
+//! release build.
 
 mod backlog;
 mod incremental;
@@ -16,65 +17,66 @@ use clap::Parser;
 use room::Room;
 use tool::Tool;
 
-/// Compares backups and restores.
+/// Compare backup and restore performance with other tools.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench backup")]
 pub struct Arguments {
-    /// About so much data, in megabytes. The volume needs six times as much; MATRIARCH_SCRATCH names another.
+    /// Generate about this many megabytes of data. Needs six times as much disk space; set
+    /// MATRIARCH_SCRATCH to use another volume.
     #[arg(long, default_value_t = 5120)]
     size: u64,
-    /// Rounds that count; one before them warms the caches.
+    /// Measure this many rounds, after one warm-up round.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Processes of pgBackRest.
+    /// Run pgBackRest with this many processes.
     #[arg(long, default_value_t = 2)]
     processes: u32,
-    /// Only these.
+    /// Measure only these tools.
     #[arg(long, value_enum)]
     tool: Vec<Tool>,
     /// Compare incremental backups with pgBackRest's instead. Every round counts.
     #[arg(long, conflicts_with = "tool")]
     incremental: bool,
-    /// Print the report only; leave docs/internals/benchmarks.md alone.
+    /// Print the report without updating docs/internals/benchmarks.md.
     #[arg(long)]
     dry_run: bool,
 }
 
-/// One backup, and a restore from it.
+/// The measurements of one backup and its restore.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
-    /// Until it was stored. Unit: seconds.
+    /// The backup duration, in seconds.
     pub backup: f64,
-    /// From the command to the first answer of a server. Unit: seconds.
+    /// The time from the restore command to the first query result, in seconds.
     pub restore: f64,
-    /// What it takes in its repository. Unit: bytes.
+    /// The size in the repository, in bytes.
     pub stored: u64,
 }
 
 /// All rounds of one tool.
 #[derive(Debug)]
 pub struct Campaign {
-    /// Which.
+    /// The tool.
     pub tool: Tool,
-    /// Its rounds.
+    /// The measured rounds.
     pub runs: Vec<Run>,
 }
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    ensure!(arguments.rounds > 0, "at least one round");
+    ensure!(arguments.rounds > 0, "--rounds must be at least 1");
     let tools = match arguments.tool.is_empty() {
         true => Tool::ALL.to_vec(),
         false => arguments.tool.clone(),
     };
-    let room = Room::fill(&arguments)?;
+    let fixture = Room::fill(&arguments)?;
     if arguments.incremental {
-        let (heading, text) = incremental::compare(&room, &arguments)?;
+        let (heading, text) = incremental::compare(&fixture, &arguments)?;
         println!("{text}");
         if !arguments.dry_run {
             cluster_tests::benchmarks::write_section(&heading, &text)?;
         }
-        return room.finish();
+        return fixture.finish();
     }
     let mut campaigns: Vec<Campaign> = tools
         .iter()
@@ -86,7 +88,7 @@ fn main() -> Result<()> {
     for round in 0..=arguments.rounds {
         for turn in 0..tools.len() {
             let campaign = &mut campaigns[(round + turn) % tools.len()];
-            let run = room.run(campaign.tool, &arguments)?;
+            let run = fixture.run(campaign.tool, &arguments)?;
             eprintln!("round {round}: {}: {run:?}", campaign.tool.name());
             if round > 0 {
                 campaign.runs.push(run);
@@ -94,15 +96,15 @@ fn main() -> Result<()> {
         }
     }
     let archives = match tools.contains(&Tool::Matriarch) && tools.contains(&Tool::PgBackRest) {
-        true => room
+        true => fixture
             .compare_archives(arguments.rounds, arguments.processes)?
             .to_vec(),
         false => Vec::new(),
     };
-    let text = report::text(&arguments, &room, &campaigns, &archives)?;
+    let text = report::text(&arguments, &fixture, &campaigns, &archives)?;
     println!("{text}");
     if !arguments.dry_run {
         report::write(&text)?;
     }
-    room.finish()
+    fixture.finish()
 }

@@ -1,4 +1,4 @@
-//! The section of `docs/internals/benchmarks.md`.
+//! Formats the backup section of `docs/internals/benchmarks.md`.
 
 use std::fmt::Write as _;
 
@@ -11,10 +11,10 @@ use crate::{Arguments, Campaign, Run};
 
 const HEADING: &str = "## Backup and restore\n";
 
-/// The whole section.
+/// Renders the section.
 pub fn text(
     arguments: &Arguments,
-    room: &Room,
+    fixture: &Room,
     campaigns: &[Campaign],
     archives: &[(Tool, Vec<f64>)],
 ) -> Result<String> {
@@ -22,13 +22,14 @@ pub fn text(
     let _ = writeln!(text, "{HEADING}");
     let _ = writeln!(
         text,
-        "A full backup of one running primary with {} MB, and a restore of it until the first answer, seconds: median (least to \
-         most) of {} rounds after one that warmed the caches; the tools take turns, in an order that changes from round to \
-         round. The same server, the same volume, zstd at level {LEVEL} (ours takes level 1 where that makes it as small), no \
-         encryption; pgBackRest with {} processes. \
-         Ours and pgBackRest replay all WAL that is archived, from the same archive; \
-         `pg_basebackup` brings its own, and is unpacked with `zstd` and `tar`.\n",
-        room.bytes >> 20,
+        "Full backup of a running primary with {} MB, and restore until the first query \
+         result, in seconds: median (minimum to maximum) of {} rounds after one warm-up \
+         round. The order of the tools rotates. All use the same server and volume, zstd \
+         level {LEVEL} (Matriarch uses level 1 where that compresses as well) and no \
+         encryption; pgBackRest uses {} processes. Matriarch and pgBackRest replay all WAL \
+         from the same archive; `pg_basebackup` includes its own WAL and is unpacked with \
+         `zstd` and `tar`.\n",
+        fixture.bytes >> 20,
         arguments.rounds,
         arguments.processes
     );
@@ -52,16 +53,16 @@ pub fn text(
     for (tool, rates) in archives {
         let _ = writeln!(
             text,
-            "\n{} archives WAL that has waited at {} MB/s, as it was before compression.",
+            "\n{} archives a WAL backlog at {} MB/s, measured before compression.",
             tool.name(),
             spread(rates.clone())
         );
     }
-    if campaigns.iter().any(|it| it.tool == Tool::Matriarch) {
-        let peak = room.peak_memory()? >> 20;
+    if campaigns.iter().any(|campaign| campaign.tool == Tool::Matriarch) {
+        let peak = fixture.peak_memory()? >> 20;
         let _ = writeln!(
             text,
-            "\nMost memory of `clusterd` in all of it: {peak} MiB."
+            "\nPeak memory of `clusterd`: {peak} MiB."
         );
     }
     Ok(text)
@@ -71,15 +72,15 @@ fn spread(mut values: Vec<f64>) -> String {
     values.sort_by(f64::total_cmp);
     match values.as_slice() {
         [] => "–".to_owned(),
-        [least, ..] => {
+        [min, ..] => {
             let median = values[values.len() / 2];
-            let most = values[values.len() - 1];
-            format!("{median:.1} ({least:.1} to {most:.1})")
+            let max = values[values.len() - 1];
+            format!("{median:.1} ({min:.1} to {max:.1})")
         }
     }
 }
 
-/// Puts the section into `docs/internals/benchmarks.md`, in place of the one before.
+/// Replaces the section in `docs/internals/benchmarks.md`.
 pub fn write(text: &str) -> Result<()> {
     benchmarks::write_section(HEADING, text)
 }

@@ -1,4 +1,4 @@
-//! One member with data, and a run of each tool on it.
+//! The benchmark fixture: one member with data, on which each tool is run.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -11,27 +11,28 @@ use cluster_tests::{Cluster, Member, Wanted};
 use crate::tool::{self, Tool};
 use crate::{Arguments, Run};
 
-/// About what a row takes. Unit: bytes.
+/// The approximate size of a row, in bytes.
 const ROW: u64 = 250;
-/// Rows of a statement: none takes longer than a client waits.
+/// Rows per statement; few enough to stay within the client's timeout.
 const ROWS: u64 = 100_000;
-/// So many times the data must fit: a copy before it is stored, the repository, what is restored, WAL.
+/// The required disk space as a multiple of the data: a staged copy, the repository, the restored
+/// copy and WAL.
 const ROOM: u64 = 6;
 
-/// The member, and where everything lies.
+/// A single-member cluster with data, and a working directory.
 pub struct Room {
-    /// The cluster of one member.
+    /// The cluster.
     pub cluster: Cluster,
     folder: PathBuf,
-    /// The database's size. Unit: bytes.
+    /// The size of all databases, in bytes.
     pub bytes: u64,
 }
 
 impl Room {
-    /// Text that compresses to about half, as tables do.
+    /// Starts the cluster and loads text that compresses to about half, like typical tables.
     pub fn fill(arguments: &Arguments) -> Result<Room> {
-        let wanted = Wanted::new("bench-backup").members(1, 0);
-        let cluster = wanted.repository().mode("async").start()?;
+        let builder = Wanted::new("bench-backup").members(1, 0);
+        let cluster = builder.repository().mode("async").start()?;
         let folder = cluster.folder.join("bench");
         std::fs::create_dir(&folder)?;
         give_to_postgres(&folder)?;
@@ -39,7 +40,8 @@ impl Room {
         let free = (volume.f_bavail * volume.f_frsize) >> 20;
         ensure!(
             free > ROOM * arguments.size,
-            "{} has {free} MB, {} are needed (MATRIARCH_SCRATCH names another place)",
+            "{} has {free} MB free, but {} MB are needed (set MATRIARCH_SCRATCH to use \
+             another volume)",
             folder.display(),
             ROOM * arguments.size
         );
@@ -58,42 +60,42 @@ impl Room {
                 ),
             )?;
         }
-        // These take as long as they take: no client waits.
-        let mut room = Room {
+        // These statements can be slow, so they run through psql without a timeout.
+        let mut fixture = Room {
             cluster,
             folder,
             bytes: 0,
         };
-        for long in ["VACUUM ANALYZE filler", "CHECKPOINT"] {
-            room.psql(&room.socket(), long)?;
+        for statement in ["VACUUM ANALYZE filler", "CHECKPOINT"] {
+            fixture.psql(&fixture.socket(), statement)?;
         }
         let size = "SELECT sum(pg_database_size(oid))::text FROM pg_database";
-        room.bytes = room.cluster.sql(0, size)?.concat().parse()?;
-        Ok(room)
+        fixture.bytes = fixture.cluster.sql(0, size)?.concat().parse()?;
+        Ok(fixture)
     }
 
-    /// How large a file of WAL is.
+    /// The WAL segment size, in bytes.
     pub fn segment_bytes(&self) -> Result<u64> {
         let size = "SELECT setting FROM pg_settings WHERE name = 'wal_segment_size'";
         Ok(self.cluster.sql(0, size)?.concat().parse()?)
     }
 
-    /// Where everything lies.
+    /// The working directory.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Ours.
+    /// The Matriarch repository.
     pub fn repository(&self) -> PathBuf {
         self.cluster.repository()
     }
 
-    /// On a server by its socket, however long it takes.
+    /// Runs SQL over a Unix socket, without a timeout.
     pub fn psql(&self, socket: &Path, sql: &str) -> Result<()> {
         self.query(socket, sql).map(drop)
     }
 
-    /// The same, returning the rows.
+    /// Like [`Self::psql`], but returns the output.
     pub fn query(&self, socket: &Path, sql: &str) -> Result<String> {
         let member = self.member();
         let mut psql = member.host.command_as_postgres(&member.bin.join("psql"));
@@ -102,7 +104,7 @@ impl Room {
         Host::run(psql)
     }
 
-    /// A server that nobody manages.
+    /// Stops an unmanaged server.
     pub fn stop(&self, data: &Path) -> Result<()> {
         let member = self.member();
         let mut stop = member.host.command_as_postgres(&member.bin.join("pg_ctl"));
@@ -110,25 +112,25 @@ impl Room {
         Host::run(stop).map(drop)
     }
 
-    /// The one that all copy.
+    /// The member that is backed up.
     pub fn member(&self) -> &Member {
         &self.cluster.members[0]
     }
 
-    /// A backup, and a restore from it; nothing of them stays.
+    /// Measures a backup and its restore, then removes both.
     pub fn run(&self, tool: Tool, arguments: &Arguments) -> Result<Run> {
         let (repository, copy) = (self.folder.join("repository"), self.folder.join("copy"));
         self.prepare(tool, &repository, arguments)?;
         let began = Instant::now();
         self.back_up(tool, &repository, arguments)?;
         let backup = began.elapsed().as_secs_f64();
-        // What makes the copy consistent lies in our archive for two of them.
+        // Matriarch and pgBackRest both need WAL from Matriarch's archive to reach consistency.
         self.cluster.wait_archived()?;
         let began = Instant::now();
         self.restore(tool, &repository, &copy, arguments)?;
-        let answer = self.ask(&copy)?;
+        let result = self.ask(&copy)?;
         let restore = began.elapsed().as_secs_f64();
-        ensure!(answer.trim() == "t", "the copy is not whole: {answer}");
+        ensure!(result.trim() == "t", "the restored copy is incomplete: {result}");
         let stored = match tool {
             Tool::Matriarch => self.cluster.repository(),
             Tool::PgBackRest | Tool::BaseBackup => repository.clone(),
@@ -223,7 +225,7 @@ impl Room {
         tool::pgbackrest(self.member(), repository, data, arguments.processes)
     }
 
-    /// WAL from our archive.
+    /// A `restore_command` that reads Matriarch's archive.
     fn fetch(&self) -> Result<String> {
         let database = "SELECT system_identifier::text FROM pg_control_system()";
         Ok(format!(
@@ -234,18 +236,18 @@ impl Room {
         ))
     }
 
-    /// Where it listens.
+    /// The member's socket directory.
     pub fn socket(&self) -> PathBuf {
         self.member().state_dir().join("socket")
     }
 
-    /// Whether the last row is there.
+    /// Queries the restored copy for its data.
     fn ask(&self, copy: &Path) -> Result<String> {
         let member = self.member();
-        let mut ask = member.host.command_as_postgres(&member.bin.join("psql"));
-        ask.args(["-XAtc", "SELECT max(number) > 0 FROM filler"]);
-        ask.arg(format!("host={} dbname=postgres", copy.display()));
-        Host::run(ask)
+        let mut command = member.host.command_as_postgres(&member.bin.join("psql"));
+        command.args(["-XAtc", "SELECT max(number) > 0 FROM filler"]);
+        command.arg(format!("host={} dbname=postgres", copy.display()));
+        Host::run(command)
     }
 
     fn clear(&self, tool: Tool, repository: &Path, copy: &Path) -> Result<()> {
@@ -258,7 +260,7 @@ impl Room {
         std::fs::remove_dir_all(stored).context("remove the backup")
     }
 
-    /// The most memory that the daemon has had. Unit: bytes.
+    /// The daemon's peak resident memory, in bytes.
     pub fn peak_memory(&self) -> Result<u64> {
         let pid = self.member().daemon_pid()?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -267,18 +269,18 @@ impl Room {
         Ok(kilobytes.context("VmHWM")?.parse::<u64>()? << 10)
     }
 
-    /// Takes everything down.
+    /// Tears down the cluster.
     pub fn finish(self) -> Result<()> {
         self.cluster.finish()
     }
 }
 
-/// The folder of all our backups.
+/// The directory of the backups in a Matriarch repository.
 fn backups(repository: &Path) -> Result<PathBuf> {
     let mut databases = std::fs::read_dir(repository)?.flatten();
     let database = databases
         .find(|entry| entry.path().is_dir())
-        .context("a database")?;
+        .context("the repository has no database directory")?;
     Ok(database.path().join("backup"))
 }
 
@@ -288,9 +290,9 @@ pub fn size_of(repository: &Path, tool: Tool) -> Result<u64> {
         Tool::Matriarch => backups(repository)?,
         Tool::PgBackRest | Tool::BaseBackup => repository.to_owned(),
     };
-    let mut ask = std::process::Command::new("du");
-    ask.arg("-sb").arg(folder);
-    let said = Host::run(ask)?;
-    let bytes = said.split_whitespace().next().context("a number")?;
+    let mut command = std::process::Command::new("du");
+    command.arg("-sb").arg(folder);
+    let output = Host::run(command)?;
+    let bytes = output.split_whitespace().next().context("unexpected output of du")?;
     Ok(bytes.parse()?)
 }

@@ -1,4 +1,4 @@
-//! What is compared, and how each is told to do the same.
+//! The compared backup tools, and equivalent command lines for them.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,30 +6,30 @@ use std::process::Command;
 use clap::ValueEnum;
 use cluster_tests::Member;
 
-/// From the package.
+/// The distribution's pgBackRest.
 pub const PGBACKREST: &str = "/usr/bin/pgbackrest";
 
-/// Level of zstd, the same for all.
+/// The zstd level for all tools.
 pub const LEVEL: u32 = 3;
 
-/// One of them.
+/// A backup tool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Tool {
     /// `clusterctl backup create`, `clusterd-backup restore`.
     Matriarch,
-    /// pgBackRest with as many processes as it is given.
+    /// pgBackRest with `--processes` processes.
     #[value(name = "pgbackrest")]
     PgBackRest,
-    /// `pg_basebackup`, unpacked by hand.
+    /// `pg_basebackup`, unpacked with `zstd` and `tar`.
     #[value(name = "pg_basebackup")]
     BaseBackup,
 }
 
 impl Tool {
-    /// Each of them.
+    /// All tools.
     pub const ALL: [Tool; 3] = [Tool::Matriarch, Tool::PgBackRest, Tool::BaseBackup];
 
-    /// As it is printed.
+    /// The display name.
     pub fn name(self) -> &'static str {
         match self {
             Tool::Matriarch => "Matriarch",
@@ -39,10 +39,11 @@ impl Tool {
     }
 }
 
-/// pgBackRest with what every verb of it needs. WAL is in our archive: `restore` reads it there, and nothing waits for it.
+/// A pgBackRest command with the common options. WAL is in Matriarch's archive, so `restore` reads
+/// it there and `backup` does not wait for it.
 pub fn pgbackrest(member: &Member, repository: &Path, data: &Path, processes: u32) -> Command {
     let mut command = member.host.command_as_postgres(Path::new(PGBACKREST));
-    // Not as arguments: a verb that does not know one refuses it there.
+    // Use the environment, because pgBackRest rejects arguments that do not apply to the command.
     command.env("PGBACKREST_COMPRESS_TYPE", "zst");
     command.env("PGBACKREST_COMPRESS_LEVEL", LEVEL.to_string());
     command.env("PGBACKREST_PROCESS_MAX", processes.to_string());
@@ -54,7 +55,7 @@ pub fn pgbackrest(member: &Member, repository: &Path, data: &Path, processes: u3
     command
 }
 
-/// `pg_basebackup` of a running server, as compressed archives.
+/// A `pg_basebackup` command that writes compressed tar archives.
 pub fn base_backup(member: &Member, socket: &Path, into: &Path) -> Command {
     let program = member.bin.join("pg_basebackup");
     let mut command = member.host.command_as_postgres(&program);
@@ -65,7 +66,7 @@ pub fn base_backup(member: &Member, socket: &Path, into: &Path) -> Command {
     command
 }
 
-/// Unpacks what [`base_backup`] made.
+/// Unpacks the output of [`base_backup`].
 pub fn unpack(member: &Member, from: &Path, into: &Path) -> Command {
     const SCRIPT: &str = "set -e; mkdir -m 0700 \"$2\"; cd \"$1\"; \
         zstd -dcq base.tar.zst | tar -x -C \"$2\"; \
@@ -78,12 +79,12 @@ pub fn unpack(member: &Member, from: &Path, into: &Path) -> Command {
     shell
 }
 
-/// Starts a restored server for itself, and waits until it answers.
+/// Starts a standalone server without archiving, and waits until it accepts connections.
 pub fn start(member: &Member, data: &Path) -> Command {
     start_with(member, data, "-c archive_mode=off")
 }
 
-/// The same, for one that archives.
+/// Like [`start`], but leaves archiving on.
 pub fn start_archiving(member: &Member, data: &Path) -> Command {
     start_with(member, data, "")
 }

@@ -1,5 +1,5 @@
-//! A busy machine without any fault: no failover may happen. Busy loops at normal priority and a
-//! pgbench compete with the members for every core.
+//! Checks that load alone causes no failover: busy loops at normal priority and pgbench compete
+//! with the members for every core.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -13,10 +13,10 @@ use cluster_tests::{Cluster, PATIENCE};
 
 use crate::Arguments;
 
-/// Source: the acceptance list, "4 busy loops at normal priority and a pgbench on the 2 cores".
+/// Twice the number of cores of the reference machine.
 const BUSY_LOOPS: usize = 4;
 
-/// Runs it; a sentence with the result.
+/// Runs the load for `time` and returns a summary line.
 pub fn measure(arguments: &Arguments, time: Duration) -> Result<String> {
     let mut cluster = arguments.wanted("bench-calm").start()?;
     let primary = cluster.wait_primary(PATIENCE)?;
@@ -26,7 +26,7 @@ pub fn measure(arguments: &Arguments, time: Duration) -> Result<String> {
     std::thread::sleep(time);
     let to = clock();
     for child in &mut load {
-        // Ended by itself, or with the cluster.
+        // It may have exited already; otherwise it is killed with the cluster.
         let _ = child.kill();
         let _ = child.wait();
     }
@@ -44,13 +44,13 @@ pub fn measure(arguments: &Arguments, time: Duration) -> Result<String> {
     Ok(line)
 }
 
-/// What `pgbench` works on.
+/// Initializes the pgbench tables.
 pub fn fill(cluster: &Cluster, primary: usize) -> Result<()> {
     let filled = Host::run(command(cluster, primary, &["-i", "-q", "-s", "5"]));
     filled.map(drop).context("prepare pgbench")
 }
 
-/// `pgbench -c 8`, connected to the primary directly.
+/// Starts `pgbench -c 8`, connected directly to the primary.
 pub fn pgbench(cluster: &Cluster, primary: usize, time: Duration) -> Result<Child> {
     let seconds = time.as_secs().to_string();
     let log = log_file(&cluster.folder.join("pgbench.log"))?;

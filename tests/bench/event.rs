@@ -1,4 +1,4 @@
-//! What is done to the primary or to a standby, and how it is undone.
+//! The faults that are measured, and their repair.
 
 use std::time::Duration;
 
@@ -6,49 +6,50 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 use cluster_tests::{Cluster, PATIENCE};
 
-/// One way to lose a primary, or a standby that every commit waits for.
+/// A way to lose the primary, or a standby that every commit waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Event {
-    /// Every process of the primary's host killed at once.
+    /// Kill all processes of the primary's host.
     HostLost,
-    /// The primary's host frozen for longer than the lease, then thawed.
+    /// Freeze the primary's host for longer than the lease, then thaw it.
     HostFrozen,
-    /// The primary cut off from the members; clients still reach it.
+    /// Partition the primary from the other members, but not from the clients.
     CutOff,
-    /// clusterd killed and started again at once.
+    /// Kill clusterd and restart it immediately.
     DaemonKilled,
-    /// clusterd stopped (SIGSTOP) for longer than the lease, then continued.
+    /// Stop clusterd with SIGSTOP for longer than the lease, then resume it.
     DaemonFrozen,
-    /// The guard killed.
+    /// Kill the guard.
     GuardKilled,
-    /// Guard and clusterd killed together; clusterd is started again at once.
+    /// Kill the guard and clusterd, and restart clusterd immediately.
     BothKilled,
-    /// The postmaster killed.
+    /// Kill the postmaster.
     PostgresKilled,
-    /// A planned switchover.
+    /// Run a planned switchover.
     Switchover,
-    /// The same under `pgbench -c 8`, which is connected directly and ends with it; one client that writes has
-    /// the string of `clusterctl dsn`.
+    /// Run a switchover under `pgbench -c 8`, measured by one writer with a multi-host connection
+    /// string.
     SwitchoverPgbench,
-    /// The postmaster of a standby killed; both standbys confirm every commit.
+    /// Kill the postmaster of one of two required synchronous standbys.
     StandbyPostgresKilled,
-    /// Every process of such a standby's host killed at once.
+    /// Kill the host of a required synchronous standby.
     StandbyHostLost,
-    /// Such a standby cut off from everybody.
+    /// Partition a required synchronous standby from the other members.
     StandbyCutOff,
-    /// Every process of such a standby's PostgreSQL stopped: its connections stay open.
+    /// Stop the PostgreSQL processes of a required synchronous standby, leaving its connections
+    /// open.
     StandbyFrozen,
 }
 
 impl Event {
-    /// All that a durability mode has, in the order of the table: in `async` nobody waits for a standby.
+    /// The events for a durability mode, in table order. Standby events do not apply to `async`.
     pub fn all(mode: &str) -> Vec<Event> {
         let all = Event::value_variants().iter().copied();
         all.filter(|event| mode != "async" || !event.is_of_standby())
             .collect()
     }
 
-    /// Whether it hits a standby; the rule asks for both of two then.
+    /// Whether the event affects a standby. Such events run with `k = 2`.
     pub fn is_of_standby(self) -> bool {
         matches!(
             self,
@@ -59,7 +60,7 @@ impl Event {
         )
     }
 
-    /// Who is hit.
+    /// The index of the affected member.
     pub fn victim(self, cluster: &Cluster, primary: usize) -> usize {
         match self.is_of_standby() {
             true => (primary + 1) % cluster.members.len(),
@@ -67,7 +68,7 @@ impl Event {
         }
     }
 
-    /// As the table names it.
+    /// The row title in the report.
     pub fn title(self) -> &'static str {
         match self {
             Event::HostLost => "primary's host lost",
@@ -87,7 +88,7 @@ impl Event {
         }
     }
 
-    /// Does it.
+    /// Injects the fault.
     pub fn strike(self, cluster: &mut Cluster, victim: usize) -> Result<()> {
         let member = &mut cluster.members[victim];
         match self {
@@ -116,9 +117,9 @@ impl Event {
         }
     }
 
-    /// Undoes it and waits until all is well again.
-    pub fn repair(self, cluster: &mut Cluster, struck: usize) -> Result<()> {
-        let member = &mut cluster.members[struck];
+    /// Repairs the fault and waits until the cluster is healthy.
+    pub fn repair(self, cluster: &mut Cluster, victim: usize) -> Result<()> {
+        let member = &mut cluster.members[victim];
         match self {
             Event::HostLost | Event::StandbyHostLost => member.start()?,
             Event::HostFrozen => member.host.thaw()?,
@@ -139,7 +140,7 @@ impl Event {
         Ok(())
     }
 
-    /// How long it lasts before it is undone; counted from the blow.
+    /// The time from injection to repair.
     pub fn lasts(self, lease: Duration) -> Duration {
         match self {
             Event::HostFrozen

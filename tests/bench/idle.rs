@@ -1,4 +1,4 @@
-//! What the daemon and the guard cost while nothing happens, without PostgreSQL.
+//! Measures the CPU and memory usage of an idle daemon and guard, excluding PostgreSQL.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use cluster_tests::cost::{self, Cost};
 use cluster_tests::writer::clock;
 use cluster_tests::{Cluster, PATIENCE};
 
-/// A line of the table: the dearest member's share of a core and memory.
+/// Returns a summary line with each member's CPU share and memory.
 pub fn measure(cluster: &Cluster, time: Duration) -> Result<String> {
     cluster.wait_healthy(PATIENCE)?;
     let before = costs(cluster)?;
@@ -17,14 +17,14 @@ pub fn measure(cluster: &Cluster, time: Duration) -> Result<String> {
     let after = costs(cluster)?;
     let span = clock() - from;
     let mut shares = Vec::new();
-    for (name, cost) in &after {
-        let spent = cost
+    for (name, usage) in &after {
+        let spent = usage
             .busy
             .saturating_sub(before.get(name).copied().unwrap_or_default().busy);
         shares.push(format!(
             "{name} {:.2} % of a core, {} MiB",
             100.0 * spent.as_secs_f64() / span.as_secs_f64(),
-            cost.resident / (1024 * 1024)
+            usage.resident / (1024 * 1024)
         ));
     }
     Ok(format!(
@@ -36,8 +36,8 @@ pub fn measure(cluster: &Cluster, time: Duration) -> Result<String> {
 
 fn costs(cluster: &Cluster) -> Result<BTreeMap<String, Cost>> {
     let mut all = BTreeMap::new();
-    for (place, member) in cluster.members.iter().enumerate() {
-        let role = if cluster.primaries().contains(&place) {
+    for (index, member) in cluster.members.iter().enumerate() {
+        let role = if cluster.primaries().contains(&index) {
             "primary"
         } else {
             "standby"

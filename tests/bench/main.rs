@@ -1,8 +1,9 @@
-//! `cargo xtask bench failover`: how long nobody can write, for each way to lose a primary, or a standby
-//! that every commit waits for, as a client outside measures it; with it what was lost and whether two
-//! primaries acknowledged at once.
+//! `cargo xtask bench failover`: measures the write outage that an external client sees for each
+//! way of losing the primary or a required synchronous standby, along with lost rows and
+//! split-brain.
 //!
-//! Writes its table into `docs/internals/benchmarks.md`. Figures of a development build mean nothing.
+//! Writes its table to `docs/internals/benchmarks.md`. Results are meaningful only for a release
+//! build.
 
 mod calm;
 mod event;
@@ -20,60 +21,59 @@ use cluster_tests::{Cluster, PATIENCE, Wanted};
 use crate::event::Event;
 use crate::measure::Measured;
 
-/// Measures the write outage.
+/// Measure the write outage during failovers.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench failover")]
 pub struct Arguments {
-    /// `fast`, `lan` or `wan`.
+    /// Use this timing preset: `fast`, `lan` or `wan`.
     #[arg(long, default_value = "lan")]
     preset: String,
-    /// Durability mode: `async`, `sync` or `strict`.
+    /// Use this durability mode: `async`, `sync` or `strict`.
     #[arg(long, default_value = "sync")]
     mode: String,
-    /// Rounds of each event.
+    /// Run this many rounds of each event.
     #[arg(long, default_value_t = 20)]
     rounds: u32,
-    /// Only these events.
+    /// Measure only these events.
     #[arg(long, value_enum)]
     event: Vec<Event>,
-    /// Writers at once, direct; as many again go through HAProxy.
+    /// Run this many direct writers, and as many through HAProxy.
     #[arg(long, default_value_t = 8)]
     writers: u32,
-    /// The direct writers and nobody else: neither through HAProxy nor bound to a member.
+    /// Run only the direct writers: none through HAProxy and none pinned to a member.
     #[arg(long)]
     direct_only: bool,
-    /// PostgreSQL major; none is the distribution's.
+    /// Use this PostgreSQL major version instead of the distribution's.
     #[arg(long)]
     major: Option<u32>,
-    /// Seconds to watch an idle cluster for; 0 leaves that out.
+    /// Measure an idle cluster for this many seconds; 0 skips that.
     #[arg(long, default_value_t = 60)]
     idle: u64,
-    /// Only that: nothing is broken, and docs/internals/benchmarks.md is left alone.
+    /// Measure only the idle cluster, and do not update docs/internals/benchmarks.md.
     #[arg(long)]
     only_idle: bool,
-    /// Instead of breaking anything: minutes of a busy machine without a fault; prints how often the
-    /// primary changed.
+    /// Run under CPU load for this long without faults instead, and print the number of failovers.
     #[arg(long, value_name = "MINUTES")]
     calm: Option<u64>,
-    /// The guard has no control group: it kills process by process.
+    /// Run the guard without a cgroup, so that it kills processes one by one.
     #[arg(long)]
     no_cgroup: bool,
-    /// The guard has no real-time priority.
+    /// Run the guard without real-time priority.
     #[arg(long)]
     no_realtime: bool,
-    /// PostgreSQL gets no huge pages: none are reserved while this runs.
+    /// Do not reserve huge pages for PostgreSQL.
     #[arg(long)]
     no_huge_pages: bool,
-    /// Print the table only; leave docs/internals/benchmarks.md alone.
+    /// Print the table without updating docs/internals/benchmarks.md.
     #[arg(long)]
     dry_run: bool,
-    /// Keep what members and servers logged: to see where the time went.
+    /// Keep the logs of the members and servers.
     #[arg(long)]
     keep_logs: bool,
 }
 
 impl Arguments {
-    /// What of the guard's privileges is taken away, as part of a heading.
+    /// The heading suffix that names the guard's disabled privileges.
     fn variant(&self) -> &'static str {
         match (self.no_cgroup, self.no_realtime) {
             (false, false) => "",
@@ -83,18 +83,18 @@ impl Arguments {
         }
     }
 
-    /// Waits until a blow hits a whole cluster; the primary. Outside `async` one standby at least
-    /// confirms commits; where a standby is hit, both do.
+    /// Waits until the cluster is ready for the next fault, and returns the primary. Except in
+    /// `async` mode, one standby must be synchronous, or both for a standby event.
     fn wait_whole(&self, event: Event, cluster: &Cluster) -> Result<usize> {
         match self.mode.as_str() {
             "async" => cluster.wait_healthy(PATIENCE),
-            // One that was away is let in after half a minute at most.
+            // A returning standby rejoins the sync quorum within 30 seconds.
             _ if event.is_of_standby() => cluster.wait_settled(2, 2, 2 * PATIENCE),
             _ => cluster.wait_confirmed(1, 1, PATIENCE),
         }
     }
 
-    /// The cluster that is measured.
+    /// The configuration of the cluster under test.
     fn wanted(&self, name: &str) -> Wanted {
         let mut guard = String::from("\n[guard]\n");
         if self.no_cgroup {
@@ -103,18 +103,18 @@ impl Arguments {
         if self.no_realtime {
             guard.push_str("realtime_priority = 0\n");
         }
-        let mut wanted = Wanted::new(name).preset(&self.preset).mode(&self.mode);
-        wanted.major = self.major;
+        let mut builder = Wanted::new(name).preset(&self.preset).mode(&self.mode);
+        builder.major = self.major;
         match self.variant() {
-            "" => wanted,
-            _ => wanted.config(&guard),
+            "" => builder,
+            _ => builder.config(&guard),
         }
     }
 }
 
 fn main() -> Result<()> {
     let mut arguments = Arguments::parse();
-    // Three members, and one that starts again while the memory of the last one is cleared up.
+    // Three members, plus one that restarts before its previous shared memory is freed.
     let huge_pages = match arguments.no_huge_pages {
         true => None,
         false => HugePages::reserve(4),
@@ -140,14 +140,14 @@ fn main() -> Result<()> {
     for event in events {
         match measure::measure(event, &arguments) {
             Ok(measured) => all.push((event, measured)),
-            // One event that fails must not hide the figures of the others.
+            // A failed event must not discard the results of the others.
             Err(error) => {
                 eprintln!("{event:?}: {error:#}");
-                let trouble = Some(error.to_string());
+                let failure = Some(error.to_string());
                 all.push((
                     event,
                     Measured {
-                        trouble,
+                        trouble: failure,
                         ..Measured::default()
                     },
                 ));

@@ -1,4 +1,4 @@
-//! Rounds of one event on one cluster: writers, blow, recovery, comparison.
+//! Runs the rounds of one event: start writers, inject the fault, recover and compare.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use crate::Arguments;
 use crate::calm;
 use crate::event::Event;
 
-/// Longest time looked at after a blow.
+/// The longest wait for writes to resume after a fault.
 const HORIZON: Duration = Duration::from_secs(90);
 
-/// pgbench works this long before the blow.
+/// How long pgbench runs before the fault.
 const UNDER_LOAD: Duration = Duration::from_secs(2);
 
-/// What one round showed.
+/// The result of one round.
 #[derive(Clone, Debug)]
 pub struct Round {
-    /// Longest time without an acknowledgement, over writers connected directly.
+    /// The longest time without an acknowledgement for the direct writers.
     pub direct: Duration,
-    /// The same through HAProxy, if anybody wrote that way.
+    /// The same for the writers through HAProxy, if any.
     pub proxied: Option<Duration>,
     /// Acknowledged rows that the primary no longer has.
     pub missing: usize,
@@ -32,22 +32,22 @@ pub struct Round {
     pub late: usize,
     /// From the repair until every standby streams again.
     pub rejoin: Duration,
-    /// From the start of a new daemon of the primary to its first confirmed renewal.
+    /// From the restart of the primary's daemon to its first successful lease renewal.
     pub first_renewal: Option<Duration>,
 }
 
-/// Everything measured of one event.
+/// The results of one event.
 #[derive(Clone, Debug, Default)]
 pub struct Measured {
-    /// The rounds that came to their end.
+    /// The completed rounds.
     pub rounds: Vec<Round>,
     /// From the start of three empty hosts to a primary with two streaming standbys.
     pub bootstrap: Duration,
-    /// Why there are no more rounds.
+    /// The error that ended the rounds early.
     pub trouble: Option<String>,
 }
 
-/// The lease of a preset, from its table in the documentation.
+/// The documented lease duration of a preset.
 fn lease_of(preset: &str) -> Duration {
     match preset {
         "fast" => Duration::from_millis(1250),
@@ -56,13 +56,13 @@ fn lease_of(preset: &str) -> Duration {
     }
 }
 
-/// All rounds of an event; those before a failure still count.
+/// Runs all rounds of an event. Rounds completed before a failure are kept.
 pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
-    let mut wanted = arguments.wanted("bench");
+    let mut builder = arguments.wanted("bench");
     if event.is_of_standby() {
-        wanted = wanted.setting("k = 2");
+        builder = builder.setting("k = 2");
     }
-    let mut cluster = wanted.make()?;
+    let mut cluster = builder.make()?;
     let from = clock();
     cluster.start_all()?;
     cluster
@@ -81,8 +81,8 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
             }
             Err(error) => {
                 eprintln!("{event:?} {number}: {error:#}");
-                let why = error.to_string();
-                measured.trouble = Some(format!("round {number}: {}", &why[..why.len().min(80)]));
+                let message = error.to_string();
+                measured.trouble = Some(format!("round {number}: {}", &message[..message.len().min(80)]));
                 return Ok(measured);
             }
         }
@@ -110,21 +110,21 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     let mut options = cluster.writer_options(arguments.writers);
     options.places = vec![("127.0.0.1".to_owned(), WRITE_PORT)];
     options.first = 500;
-    // The others are none at all when only the direct ones are asked for.
-    let (through, bound) = match arguments.direct_only || is_under_load {
+    // With `--direct-only` or under pgbench, only the direct writers run.
+    let (proxied_count, pinned_count) = match arguments.direct_only || is_under_load {
         true => (0, 0),
         false => (arguments.writers, cluster.members.len()),
     };
-    options.writers = through;
+    options.writers = proxied_count;
     let proxied = cluster.writers(&options);
-    let faithful: Vec<_> = (0..bound)
+    let pinned: Vec<_> = (0..pinned_count)
         .map(|member| cluster.faithful_writers(member, 1))
         .collect();
     let busy = clock();
-    wait_until("writers at work", PATIENCE, || {
+    wait_until("the writers to warm up", PATIENCE, || {
         let (one, two) = (direct.count(), proxied.count());
         let is_warm =
-            one > 200 && (two > 200 || through == 0) && clock() - busy > Duration::from_secs(1);
+            one > 200 && (two > 200 || proxied_count == 0) && clock() - busy > Duration::from_secs(1);
         if is_warm {
             Ok(())
         } else {
@@ -144,17 +144,17 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     event.strike(cluster, victim)?;
     let over = from + event.lasts(lease_of(&arguments.preset));
     wait_until(
-        "rows of both kinds of writers after the blow",
+        "direct and proxied writes after the fault",
         HORIZON,
         || {
-            // A second of steady writing after the blow and its end, through both ways.
+            // The fault's duration has passed, and both groups have written within the last 500 ms.
             let settled = clock()
                 .checked_sub(Duration::from_millis(500))
                 .unwrap_or_default();
             let is_back = |newest: Option<cluster_tests::writer::Row>| newest.is_some();
             match clock() > over
                 && is_back(direct.newest_after(settled))
-                && (through == 0 || is_back(proxied.newest_after(settled)))
+                && (proxied_count == 0 || is_back(proxied.newest_after(settled)))
             {
                 true => Ok(()),
                 false => Err(cluster.seen()),
@@ -166,14 +166,14 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     let to = clock();
     let (direct, proxied) = (direct.stop(), proxied.stop());
     if let Some(mut load) = load {
-        // Its sessions were ended by the switchover.
+        // The switchover has terminated its sessions.
         let _ = load.kill();
         load.wait().context("wait for pgbench")?;
     }
     let mut all = History::default();
     let mut round = Round {
         direct: direct.outage(from, to),
-        proxied: (through > 0).then(|| proxied.outage(from, to)),
+        proxied: (proxied_count > 0).then(|| proxied.outage(from, to)),
         missing: 0,
         overlap: Duration::ZERO,
         late: 0,
@@ -185,7 +185,7 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     };
     all.merge(direct);
     all.merge(proxied);
-    for group in faithful {
+    for group in pinned {
         all.merge(group.stop());
     }
     let primary = cluster.wait_healthy(PATIENCE)?;
@@ -198,7 +198,7 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     Ok(round)
 }
 
-/// One client with a string that names every member; it tries again after a hundredth of a second.
+/// One client with a multi-host connection string that retries after 10 ms.
 fn like_an_application(cluster: &Cluster) -> WriterOptions {
     WriterOptions {
         at_once: true,
@@ -208,13 +208,13 @@ fn like_an_application(cluster: &Cluster) -> WriterOptions {
     }
 }
 
-/// As the member itself tells it.
+/// Reads the time to the first lease renewal from the member's metrics.
 fn first_renewal(cluster: &Cluster, member: usize) -> Result<Duration> {
     let metrics = cluster.get(member, "/metrics")?.body;
     let seconds = metrics
         .lines()
         .find_map(|line| line.strip_prefix("clusterd_first_renewal_seconds"))
         .and_then(|rest| rest.split_whitespace().last()?.parse().ok())
-        .context("the metrics tell no first renewal")?;
+        .context("the metric clusterd_first_renewal_seconds is missing")?;
     Ok(Duration::from_secs_f64(seconds))
 }

@@ -1,4 +1,4 @@
-//! The table, and where it is kept.
+//! Formats the failover section of `docs/internals/benchmarks.md`.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::Arguments;
 use crate::event::Event;
 use crate::measure::Measured;
 
-/// One line of the table.
+/// One row of the table.
 fn line(event: Event, measured: &Measured) -> String {
     let rounds = &measured.rounds;
     let direct = spread(rounds.iter().map(|round| round.direct).collect());
@@ -27,14 +27,14 @@ fn line(event: Event, measured: &Measured) -> String {
         0 => "0 ms".to_owned(),
         rows => format!("**{} ms**, {rows} rows", overlap.as_millis()),
     };
-    let trouble = measured.trouble.as_ref().map(|why| {
-        // A table's cell is one line.
-        format!(" (stopped: {})", why.replace(['|', '\n'], " "))
+    let failure = measured.trouble.as_ref().map(|error| {
+        // A table cell cannot contain pipes or newlines.
+        format!(" (stopped: {})", error.replace(['|', '\n'], " "))
     });
     format!(
         "| {}{} | {} | {direct} | {proxied} | {rejoin} | {missing} | {overlap} |",
         event.title(),
-        trouble.unwrap_or_default(),
+        failure.unwrap_or_default(),
         rounds.len()
     )
 }
@@ -45,7 +45,7 @@ fn spread(mut times: Vec<Duration>) -> String {
     let Some(last) = times.last() else {
         return "–".to_owned();
     };
-    // Nearest rank: with few rounds p99 is the maximum, and says so by being equal to it.
+    // Nearest-rank method: with few rounds, p99 equals the maximum.
     let rank = |percent: usize| times[(times.len() * percent).div_ceil(100).max(1) - 1].as_millis();
     format!("{} / {} / {}", rank(50), rank(99), last.as_millis())
 }
@@ -66,15 +66,15 @@ fn heading(arguments: &Arguments) -> String {
     )
 }
 
-/// The whole section.
+/// Renders the section.
 pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str>) -> String {
     let mut text = String::new();
     let _ = writeln!(text, "{}", heading(arguments));
     let others = match arguments.direct_only {
-        true => ", and nobody else".to_owned(),
+        true => " and no other clients".to_owned(),
         false => format!(
-            " and {} through HAProxy (configuration as shipped), with one more writer bound to each member that \
-             never gives a statement up",
+            " and {} through HAProxy (shipped configuration), plus one writer pinned to each \
+             member that waits for slow statements",
             arguments.writers
         ),
     };
@@ -110,7 +110,7 @@ pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str
     if !renewals.is_empty() {
         let _ = writeln!(
             text,
-            "\nThe primary's daemon killed and started: from its start to its first confirmed renewal, \
+            "\nTime from a restart of the primary's daemon to its first lease renewal, \
              milliseconds: {}.",
             spread(renewals)
         );
@@ -121,7 +121,7 @@ pub fn table(arguments: &Arguments, all: &[(Event, Measured)], idle: Option<&str
     text
 }
 
-/// Puts the section into `docs/internals/benchmarks.md`, in place of the one of the same preset.
+/// Replaces the section with the same heading in `docs/internals/benchmarks.md`.
 pub fn write(arguments: &Arguments, table: &str) -> Result<()> {
     benchmarks::write_section(&heading(arguments), table)
 }

@@ -1,7 +1,7 @@
-//! `cargo xtask demo`: three members with real PostgreSQL on loopback addresses, the release path.
+//! `cargo xtask demo`: runs three members with real PostgreSQL on loopback addresses.
 //!
-//! It shows the cluster until Ctrl-C; with `--kill-primary` it plays one failover by itself, prints
-//! the outage that a writer outside measured, and ends. Nothing is left behind either way.
+//! Shows the cluster until Ctrl-C. With `--kill-primary`, it instead causes one failover, prints
+//! the outage that an external writer measured, and exits. It cleans up in both cases.
 
 mod screen;
 
@@ -17,37 +17,37 @@ use cluster_tests::{Cluster, PATIENCE, Wanted, wait_until};
 /// First of the members' addresses, `127.0.0.11`.
 const FIRST_ADDRESS: u8 = 11;
 
-/// Three members on this machine.
+/// Run a three-member cluster on this machine.
 #[derive(Parser)]
 #[command(name = "cargo xtask demo")]
 struct Arguments {
-    /// Kill the primary once, print the outage an external writer measured, and end.
+    /// Kill the primary once, print the write outage, and exit.
     #[arg(long)]
     kill_primary: bool,
-    /// With a repository of backups.
+    /// Add a backup repository.
     #[arg(long)]
     backup: bool,
-    /// `fast`, `lan` or `wan`.
+    /// Use this timing preset: `fast`, `lan` or `wan`.
     #[arg(long, default_value = "lan")]
     preset: String,
-    /// PostgreSQL major; none is the distribution's.
+    /// Use this PostgreSQL major version instead of the distribution's.
     #[arg(long)]
     major: Option<u32>,
 }
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    let mut wanted = Wanted::new("demo")
+    let mut builder = Wanted::new("demo")
         .preset(&arguments.preset)
         .on_loopback(FIRST_ADDRESS);
-    wanted.major = arguments.major;
-    wanted.has_repository = arguments.backup;
+    builder.major = arguments.major;
+    builder.has_repository = arguments.backup;
     println!(
         "Starting three members with PostgreSQL, preset {} …",
         arguments.preset
     );
     let started = Instant::now();
-    let mut cluster = wanted.start().context("the cluster did not start")?;
+    let mut cluster = builder.start().context("the cluster did not start")?;
     println!(
         "One primary and two streaming standbys after {:.1} s.\n",
         seconds(started.elapsed())
@@ -64,27 +64,27 @@ fn main() -> Result<()> {
     cluster.finish()
 }
 
-/// What to paste, and what to break.
+/// Prints how to connect to the cluster and inspect it.
 fn explain(cluster: &Cluster) {
     let hosts: Vec<&str> = cluster
         .members
         .iter()
         .map(|m| m.host.address.as_str())
         .collect();
-    println!("Connect to whoever is primary:");
+    println!("Connect to the current primary:");
     println!(
         "  psql 'host={} port=5432 user=postgres password={PASSWORD} dbname=postgres \
          target_session_attrs=read-write'\n",
         hosts.join(",")
     );
     println!(
-        "Who is who (any member answers): curl http://{}:8008/cluster",
+        "Show the members (ask any of them): curl http://{}:8008/cluster",
         hosts[0]
     );
     println!("Logs and data: {}\n", cluster.folder.display());
 }
 
-/// How to take a backup and how to go back in time; each line can be pasted.
+/// Prints the commands for a backup and a point-in-time restore.
 fn explain_backups(cluster: &Cluster) -> Result<()> {
     let clusterctl = programs::ours("clusterctl")?;
     println!("Take a backup:");
@@ -94,7 +94,7 @@ fn explain_backups(cluster: &Cluster) -> Result<()> {
         cluster.members[0].grpc()
     );
     println!(
-        "A copy as it was at a moment (what was written in the last minute may not be there yet):"
+        "Restore a copy to a point in time (the last minute may not be archived yet):"
     );
     println!(
         "  {} {} restore --repository {} --into /tmp/matriarch-copy --start --bin-dir {} \
@@ -109,20 +109,20 @@ fn explain_backups(cluster: &Cluster) -> Result<()> {
 
 fn kill_primary(cluster: &mut Cluster) -> Result<()> {
     let writers = cluster.start_writers(4)?;
-    wait_until("writers at work", PATIENCE, || match writers.count() {
+    wait_until("the writers to warm up", PATIENCE, || match writers.count() {
         rows if rows > 200 => Ok(()),
         rows => Err(format!("{rows} rows")),
     })?;
     let old = cluster.wait_primary(PATIENCE)?;
     println!(
-        "4 writers are at work. Killing every process of {} …",
+        "4 writers are running. Killing every process of {} …",
         cluster.members[old].name
     );
-    let blow = clock();
+    let killed_at = clock();
     cluster.members[old].kill_host()?;
     let new = cluster.wait_other_primary(old, PATIENCE)?;
-    wait_until("writers at work again", PATIENCE, || {
-        let settled = clock().saturating_sub(Duration::from_millis(300)).max(blow);
+    wait_until("writes to resume", PATIENCE, || {
+        let settled = clock().saturating_sub(Duration::from_millis(300)).max(killed_at);
         writers
             .newest_after(settled)
             .map(drop)
@@ -131,12 +131,12 @@ fn kill_primary(cluster: &mut Cluster) -> Result<()> {
     println!("{} is primary.", cluster.members[new].name);
     std::thread::sleep(Duration::from_millis(500));
     let until = clock();
-    println!("Starting {} again …", cluster.members[old].name);
+    println!("Restarting {} …", cluster.members[old].name);
     let back = Instant::now();
     cluster.members[old].start()?;
     cluster.wait_healthy(PATIENCE)?;
     println!(
-        "It streams as a standby after {:.1} s.\n",
+        "It rejoined as a streaming standby after {:.1} s.\n",
         seconds(back.elapsed())
     );
     let history = writers.stop();
@@ -144,8 +144,8 @@ fn kill_primary(cluster: &mut Cluster) -> Result<()> {
     let (overlap, _) = history.overlap();
     println!("Rows acknowledged:              {}", history.rows.len());
     println!(
-        "Nobody could write for:         {:.2} s",
-        seconds(history.outage(blow, until))
+        "Write outage:                   {:.2} s",
+        seconds(history.outage(killed_at, until))
     );
     println!("Acknowledged rows missing:      {missing} (mode sync)");
     println!("Two primaries acknowledged for: {} ms", overlap.as_millis());

@@ -1,4 +1,4 @@
-//! The live view: the cluster's own list, printed again when it changes, until Ctrl-C.
+//! The live view: prints the member list whenever it changes, until Ctrl-C.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,12 +9,12 @@ use cluster_tests::Cluster;
 use cluster_tests::cluster::members_of;
 use serde_json::Value;
 
-/// Who reads the lines is no root then.
+/// Whether the demo was started with sudo, so that the user's shell is not root.
 fn is_through_sudo() -> bool {
     std::env::var_os("SUDO_USER").is_some()
 }
 
-/// Begins a line that user postgres is to run. Root need not have sudo.
+/// The prefix for running a command as `postgres`. A root shell may not have sudo.
 pub fn as_postgres() -> &'static str {
     match is_through_sudo() {
         true => "sudo -u postgres",
@@ -22,27 +22,27 @@ pub fn as_postgres() -> &'static str {
     }
 }
 
-/// Shows changes until somebody presses Ctrl-C; then returns, so that all is cleaned up.
+/// Prints changes until Ctrl-C, then returns so that the cluster is cleaned up.
 pub fn show_until_interrupted(cluster: &mut Cluster) -> Result<()> {
-    let is_over = Arc::new(AtomicBool::new(false));
-    let flag = is_over.clone();
-    // Spawned, not awaited: the screen goes on meanwhile.
+    let is_interrupted = Arc::new(AtomicBool::new(false));
+    let flag = is_interrupted.clone();
+    // Wait for the signal in the background.
     cluster.start_task(async move {
-        // Without a signal handler Ctrl-C ends us at once, and the cleaner does the rest.
+        // If the handler cannot be installed, Ctrl-C kills this process and the reaper cleans up.
         if tokio::signal::ctrl_c().await.is_ok() {
             flag.store(true, Ordering::SeqCst);
         }
     });
-    println!("Try, in another terminal, and watch this one:");
+    println!("Run one of these in another terminal, and watch this one:");
     for member in &cluster.members {
         if let Ok(pid) = member.postmaster_pid() {
             let root = if is_through_sudo() { "sudo " } else { "" };
             println!("  {root}kill -9 {pid}    # PostgreSQL of {}", member.name);
         }
     }
-    println!("Ctrl-C ends everything and leaves nothing behind.\n");
+    println!("Press Ctrl-C to stop the cluster and remove its data.\n");
     let mut last = String::new();
-    while !is_over.load(Ordering::SeqCst) {
+    while !is_interrupted.load(Ordering::SeqCst) {
         let now = picture(cluster);
         if now != last {
             println!("{now}");
@@ -50,21 +50,21 @@ pub fn show_until_interrupted(cluster: &mut Cluster) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(200));
     }
-    println!("Ending …");
+    println!("Stopping …");
     Ok(())
 }
 
-/// One line a member, without what changes all the time.
+/// One line per member, without the values that change constantly.
 fn picture(cluster: &Cluster) -> String {
-    let asked = (0..cluster.members.len()).find_map(|member| {
+    let status = (0..cluster.members.len()).find_map(|member| {
         let answer = cluster.get(member, "/cluster").ok()?.json();
         (!members_of(&answer).is_empty()).then_some(answer)
     });
-    let Some(asked) = asked else {
-        return "  no member answers".to_owned();
+    let Some(status) = status else {
+        return "  no member is reachable".to_owned();
     };
     let mut lines = Vec::new();
-    for member in members_of(&asked) {
+    for member in members_of(&status) {
         let text = |key: &str| match &member[key] {
             Value::String(text) => text.clone(),
             Value::Null => "–".to_owned(),

@@ -1,4 +1,4 @@
-//! `docs/internals/benchmarks.md`: what the figures were measured on, and sections that replace each other.
+//! Describes the benchmark machine and updates sections of `docs/internals/benchmarks.md`.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use crate::orphans;
 use crate::programs;
 
-/// Cores, kernel, load, PostgreSQL: whatever figures depend on. `runs` says what shared the machine.
+/// Describes the CPU, kernel, load and PostgreSQL version. `runs` lists what ran on the machine.
 pub fn machine(runs: &str, major: Option<u32>) -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
@@ -20,14 +20,14 @@ pub fn machine(runs: &str, major: Option<u32>) -> String {
                 .split_once(':')
                 .map(|(_, name)| name)
         })
-        .unwrap_or("unknown processor")
+        .unwrap_or("unknown CPU")
         .trim()
         .to_owned();
     let server = programs::postgres_bin(major)
         .ok()
         .and_then(|bin| {
-            let mut ask = Command::new(bin.join("postgres"));
-            orphans::output(ask.arg("--version")).ok()
+            let mut command = Command::new(bin.join("postgres"));
+            orphans::output(command.arg("--version")).ok()
         })
         .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
         .unwrap_or_default();
@@ -46,16 +46,13 @@ pub fn machine(runs: &str, major: Option<u32>) -> String {
     )
 }
 
-/// The three load averages.
+/// The 1, 5 and 15 minute load averages.
 pub fn load() -> Vec<String> {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').take(3).map(str::to_owned).collect()
 }
 
-/// Puts a section into the page, in place of the one with the same heading (`## …` and a newline).
-///
-/// # Errors
-/// The page could not be written.
+/// Writes a section, replacing the one with the same `heading` (`## …` and a newline).
 pub fn write_section(heading: &str, section: &str) -> Result<()> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/benchmarks.md");
     let old = std::fs::read_to_string(&file).unwrap_or_else(|_| "# Benchmarks\n".to_owned());

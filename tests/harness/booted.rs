@@ -1,10 +1,10 @@
-//! A host with a booted systemd: the programs and the units of `config/`, installed at the places a
-//! package would use, started by a real service manager.
+//! A container that boots systemd, with the binaries and the units of `config/` installed as a
+//! package would install them.
 //!
-//! The container shares the network and lies in the control group of its pretended host, so whatever
-//! breaks a host breaks it too. The surprise: its `/usr` is the machine's own, with our programs laid
-//! over it; only `/etc` and `/var` are made for it. So it has exactly the libraries the programs were
-//! built against, needs no download, and is there in a moment.
+//! The container shares the network namespace and cgroup of its simulated host, so host faults
+//! affect it too. Its `/usr` is the machine's own, overlaid with our binaries; only `/etc` and
+//! `/var` are created. It therefore has the libraries that the binaries were linked against, needs
+//! no download and starts quickly.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -18,15 +18,15 @@ use crate::config::TOKEN;
 use crate::host::Host;
 use crate::programs;
 
-/// The daemon's durable state, as its unit makes it.
+/// The state directory that the unit creates.
 pub const STATE_DIR: &str = "/var/lib/clusterd";
 /// The data directory.
 pub const DATA_DIR: &str = "/var/lib/postgresql/main";
 
 const OURS: [&str; 3] = ["clusterd", "clusterd-guard", "clusterctl"];
-/// Installed and enabled, as README.md says; the guard's is left alone by a member without guard.env.
+/// Installed and enabled. The guard's unit does not start on a member without guard.env.
 const UNITS: [&str; 2] = ["clusterd-guard.service", "clusterd.service"];
-/// Nobody logs in, and nothing here has a console or a device of its own.
+/// Not needed in a container without logins, a console or devices.
 const MASKED: [&str; 6] = [
     "console-getty.service",
     "dbus.service",
@@ -36,7 +36,7 @@ const MASKED: [&str; 6] = [
     "systemd-repart.service",
 ];
 
-/// A root that systemd boots.
+/// A systemd-nspawn container.
 #[derive(Clone, Debug)]
 pub struct Booted {
     root: PathBuf,
@@ -45,10 +45,7 @@ pub struct Booted {
 }
 
 impl Booted {
-    /// Makes the root of container `machine` below `folder` and installs everything in it; boots nothing.
-    ///
-    /// # Errors
-    /// systemd is not installed here, or something could not be written.
+    /// Creates the root directory of the container `machine` below `folder`, without booting it.
     pub fn install(
         folder: &Path,
         host: &Host,
@@ -62,21 +59,21 @@ impl Booted {
                 "{program} is not installed (cargo xtask setup installs systemd-container)"
             );
         }
-        let booted = Self {
+        let container = Self {
             root: folder.join("root"),
             host: host.clone(),
             machine: machine.to_owned(),
         };
-        booted.make_tree()?;
-        booted.make_etc()?;
-        booted.install_units()?;
-        write_private(&booted.root.join("etc/clusterd/clusterd.toml"), toml)?;
-        write_private(&booted.root.join("etc/clusterd/admin-token"), TOKEN)?;
+        container.make_tree()?;
+        container.make_etc()?;
+        container.install_units()?;
+        write_private(&container.root.join("etc/clusterd/clusterd.toml"), toml)?;
+        write_private(&container.root.join("etc/clusterd/admin-token"), TOKEN)?;
         if !is_witness {
             let text = format!("CLUSTERD_DATA_DIR={DATA_DIR}\nCLUSTERD_OS_USER=postgres\n");
-            booted.write("etc/clusterd/guard.env", &text)?;
+            container.write("etc/clusterd/guard.env", &text)?;
         }
-        Ok(booted)
+        Ok(container)
     }
 
     fn make_tree(&self) -> Result<()> {
@@ -95,30 +92,30 @@ impl Booted {
         ];
         for folder in folders {
             let path = self.root.join(folder);
-            fs::create_dir_all(&path).with_context(|| format!("make {}", path.display()))?;
+            fs::create_dir_all(&path).with_context(|| format!("create {}", path.display()))?;
         }
         for name in ["bin", "sbin", "lib", "lib32", "lib64", "libx32"] {
             match fs::read_link(Path::new("/").join(name)) {
                 Ok(target) => symlink(target, self.root.join(name)).context("link into /usr")?,
                 Err(_) if Path::new("/").join(name).exists() => {
-                    bail!("/{name} is a folder of its own here: only a merged /usr can be booted")
+                    bail!("/{name} is not a symlink: only a system with a merged /usr is supported")
                 }
                 Err(_) => {}
             }
         }
-        let mut own = Command::new("install");
-        own.args(["-d", "-o", "postgres", "-g", "postgres", "-m", "0755"]);
-        own.arg(self.root.join("var/lib/postgresql"));
-        Host::run(own)?;
+        let mut install = Command::new("install");
+        install.args(["-d", "-o", "postgres", "-g", "postgres", "-m", "0755"]);
+        install.arg(self.root.join("var/lib/postgresql"));
+        Host::run(install)?;
         for name in OURS {
-            let place = self.layer().join("bin").join(name);
-            fs::create_dir_all(place.parent().context("it has a folder")?)?;
-            fs::write(&place, "").with_context(|| format!("make {}", place.display()))?;
+            let stub = self.layer().join("bin").join(name);
+            fs::create_dir_all(stub.parent().context("the path has no parent")?)?;
+            fs::write(&stub, "").with_context(|| format!("create {}", stub.display()))?;
         }
         Ok(())
     }
 
-    /// What a service needs of `/etc`, and nothing else, so that nothing else of this machine starts.
+    /// Creates a minimal `/etc`, so that none of the machine's other services start.
     fn make_etc(&self) -> Result<()> {
         for name in ["passwd", "group", "os-release", "ld.so.cache"] {
             let (from, to) = (
@@ -127,8 +124,8 @@ impl Booted {
             );
             fs::copy(&from, &to).with_context(|| format!("copy {}", from.display()))?;
         }
-        let id = fs::read_to_string("/proc/sys/kernel/random/uuid").context("read a new id")?;
-        // With an id of its own this is no first boot, on which systemd enables what it finds in /usr.
+        let id = fs::read_to_string("/proc/sys/kernel/random/uuid").context("generate a machine ID")?;
+        // Without a machine ID, systemd assumes a first boot and enables the units in /usr.
         self.write("etc/machine-id", &id.replace('-', ""))?;
         self.write("etc/hostname", &format!("{}\n", self.host.name))?;
         self.write("etc/hosts", "127.0.0.1 localhost\n::1 localhost\n")?;
@@ -154,7 +151,7 @@ impl Booted {
             symlink("/dev/null", system.join(unit)).with_context(|| format!("mask {unit}"))?;
         }
         let default = "/usr/lib/systemd/system/multi-user.target";
-        symlink(default, system.join("default.target")).context("choose what is booted")
+        symlink(default, system.join("default.target")).context("set the default target")
     }
 
     fn write(&self, name: &str, text: &str) -> Result<()> {
@@ -166,47 +163,41 @@ impl Booted {
         self.root.with_file_name("usr-layer")
     }
 
-    /// The command that boots it and lasts as long as it runs.
-    ///
-    /// # Errors
-    /// Our programs are not built.
+    /// The command that boots the container and runs until it shuts down.
     pub(crate) fn command(&self) -> Result<Command> {
         let mut command = self.host.command(Path::new("systemd-nspawn"));
-        // The machine's own service manager, if it has one, is not to know; and cgroup v2 alone, also
-        // on a machine that has both.
+        // Do not register with the machine's service manager. Use only cgroup v2, even on a hybrid
+        // system.
         command.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
         command.args(["--quiet", "--boot", "--register=no", "--keep-unit"]);
         command.args(["--settings=no", "--console=passive", "--link-journal=no"]);
         command.args(["--resolv-conf=off", "--timezone=off"]);
-        // The one thing a host gives its services that a container does not: locked memory.
+        // Unlike a real host, a container does not allow locked memory by default.
         command.arg("--capability=CAP_IPC_LOCK");
         command.arg(format!("--directory={}", self.root.display()));
         command.arg(format!("--machine={}", self.machine));
         command.arg(format!("--overlay-ro=/usr:{}:/usr", self.layer().display()));
         for name in OURS {
             let program = programs::ours(name)?;
-            let program = program.canonicalize().context("follow a link")?;
+            let program = program.canonicalize().context("resolve the binary's path")?;
             command.arg(format!("--bind-ro={}:/usr/bin/{name}", program.display()));
         }
         Ok(command)
     }
 
-    /// Whether the service manager has started all it will start.
-    ///
-    /// # Errors
-    /// What it says instead.
+    /// Checks that systemd has finished booting; the error is its current state.
     pub(crate) fn is_up(&self) -> Result<(), String> {
         match self.run(&["systemctl", "is-system-running"]) {
             Ok(_) => Ok(()),
             Err(error) => match format!("{error:#}") {
-                // A unit of the machine that fails in a container is none of ours.
-                said if said.contains("degraded") => Ok(()),
-                said => Err(said),
+                // Unrelated units from the machine's /usr may fail in a container.
+                output if output.contains("degraded") => Ok(()),
+                output => Err(output),
             },
         }
     }
 
-    /// Pid of its first process, as this machine counts.
+    /// The PID of the container's init process, as seen from outside.
     fn first_process(&self) -> Result<i32> {
         let is_first = |pid: i32| {
             let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
@@ -222,34 +213,25 @@ impl Booted {
             .find(|(pid, name)| name == "systemd" && is_first(*pid));
         found
             .map(|(pid, _)| *pid)
-            .with_context(|| format!("no systemd runs on {}: {all:?}", self.host.name))
+            .with_context(|| format!("systemd is not running on {}: {all:?}", self.host.name))
     }
 
-    /// Runs a program inside; what it printed.
-    ///
-    /// # Errors
-    /// It ended badly.
-    pub fn run(&self, words: &[&str]) -> Result<String> {
+    /// Runs a command in the container and returns its output.
+    pub fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.first_process()?.to_string()]);
         command.args(["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup"]);
-        command.args(["--root", "--wdns=/", "--"]).args(words);
+        command.args(["--root", "--wdns=/", "--"]).args(arguments);
         Host::run(command)
     }
 
-    /// One property of a unit.
-    ///
-    /// # Errors
-    /// systemd does not know it.
+    /// Returns a property of a unit.
     pub fn property(&self, unit: &str, name: &str) -> Result<String> {
-        let said = self.run(&["systemctl", "show", "--value", "--property", name, unit])?;
-        Ok(said.trim().to_owned())
+        let output = self.run(&["systemctl", "show", "--value", "--property", name, unit])?;
+        Ok(output.trim().to_owned())
     }
 
-    /// What both units wrote to the journal, also after the end.
-    ///
-    /// # Errors
-    /// It could not be read.
+    /// Returns the journal of both units. Works after shutdown too.
     pub fn journal(&self) -> Result<String> {
         let mut read = Command::new("journalctl");
         read.arg("--directory")

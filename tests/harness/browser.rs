@@ -1,5 +1,5 @@
-//! A real browser, Chromium without a window, steered by the DevTools protocol over two pipes: no port,
-//! and nobody else can reach it. What its console says is collected from the first moment on.
+//! Headless Chromium, driven by the DevTools protocol over two pipes rather than a port. Console
+//! messages are collected from the start.
 
 use std::collections::VecDeque;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::host::log_file;
 
-/// How long one answer of the browser may take.
+/// Timeout of one DevTools request.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
-/// Started by a shell, because only that puts the pipes where the browser looks for them: 3 and 4.
+/// Chromium expects the pipes on file descriptors 3 and 4, which a shell can arrange.
 const WITH_PIPES: &str = "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >&2";
 
 /// A running browser with one page.
@@ -32,32 +32,29 @@ pub struct Browser {
     said: VecDeque<Value>,
 }
 
-/// A way to look at a page.
+/// The size and color scheme of a screenshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Look {
-    /// CSS pixels.
+    /// Width in CSS pixels.
     pub width: u32,
-    /// CSS pixels; the whole page is taken, however long it is, with none.
+    /// Height in CSS pixels; `None` captures the whole page.
     pub height: Option<u32>,
-    /// `dark` rather than `light`.
+    /// Use the dark color scheme.
     pub is_dark: bool,
 }
 
 impl Browser {
-    /// Starts one where the clients live.
-    ///
-    /// # Errors
-    /// It is not installed, or does not answer.
+    /// Starts Chromium on the clients' host.
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let programs = ["/usr/bin/chromium", "/usr/bin/chromium-browser"];
-        let found = programs.into_iter().find(|it| Path::new(it).exists());
+        let found = programs.into_iter().find(|path| Path::new(path).exists());
         let program = found.context("Chromium is not installed (cargo xtask setup)")?;
         let home = cluster.folder.join("browser");
-        std::fs::create_dir_all(&home).context("make the browser's folder")?;
+        std::fs::create_dir_all(&home).context("create the browser's directory")?;
         let mut command = cluster.clients.command(Path::new("sh"));
         command.args(["-c", WITH_PIPES, program]).args([
             "--headless=new",
-            // The test is root, in a control group and a network of its own.
+            // The test runs as root, in its own cgroup and network namespace.
             "--no-sandbox",
             "--disable-gpu",
             "--disable-dev-shm-usage",
@@ -69,12 +66,12 @@ impl Browser {
         ]);
         command.arg(format!("--user-data-dir={}", home.display()));
         command.env("HOME", &home);
-        let talk = log_file(&cluster.folder.join("browser.log"))?;
+        let log = log_file(&cluster.folder.join("browser.log"))?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.stderr(talk).spawn().context("start Chromium")?;
-        let orders = child.stdin.take().context("its input is a pipe")?;
-        let output = child.stdout.take().context("its output is a pipe")?;
-        let (sender, answers) = channel();
+        let mut child = command.stderr(log).spawn().context("start Chromium")?;
+        let requests = child.stdin.take().context("no stdin pipe")?;
+        let output = child.stdout.take().context("no stdout pipe")?;
+        let (sender, responses) = channel();
         std::thread::spawn(move || {
             let messages = BufReader::new(output).split(0);
             for message in messages.map_while(Result::ok) {
@@ -86,8 +83,8 @@ impl Browser {
         });
         let mut browser = Self {
             child,
-            orders,
-            answers,
+            orders: requests,
+            answers: responses,
             session: String::new(),
             number: 0,
             said: VecDeque::new(),
@@ -97,9 +94,9 @@ impl Browser {
     }
 
     fn attach(&mut self) -> Result<()> {
-        let made = self.call("Target.createTarget", &json!({ "url": "about:blank" }))?;
-        let wanted = json!({ "targetId": made["targetId"], "flatten": true });
-        let attached = self.call("Target.attachToTarget", &wanted)?;
+        let created = self.call("Target.createTarget", &json!({ "url": "about:blank" }))?;
+        let params = json!({ "targetId": created["targetId"], "flatten": true });
+        let attached = self.call("Target.attachToTarget", &params)?;
         let session = attached["sessionId"].as_str();
         session.context("no session")?.clone_into(&mut self.session);
         for domain in ["Page", "Runtime", "Log"] {
@@ -108,25 +105,22 @@ impl Browser {
         Ok(())
     }
 
-    /// One order, and its answer.
-    ///
-    /// # Errors
-    /// The browser refuses it, or says nothing.
-    pub fn call(&mut self, method: &str, wanted: &Value) -> Result<Value> {
+    /// Sends a DevTools request and returns its result.
+    pub fn call(&mut self, method: &str, params: &Value) -> Result<Value> {
         self.number += 1;
-        let mut order = json!({ "id": self.number, "method": method, "params": wanted });
+        let mut request = json!({ "id": self.number, "method": method, "params": params });
         if !self.session.is_empty() {
-            order["sessionId"] = json!(self.session);
+            request["sessionId"] = json!(self.session);
         }
-        let mut bytes = order.to_string().into_bytes();
+        let mut bytes = request.to_string().into_bytes();
         bytes.push(0);
-        self.orders.write_all(&bytes).context("tell the browser")?;
-        self.orders.flush().context("tell the browser")?;
+        self.orders.write_all(&bytes).context("write to the browser")?;
+        self.orders.flush().context("write to the browser")?;
         let deadline = Instant::now() + ANSWER_LIMIT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let message = self.answers.recv_timeout(left);
-            let message = message.with_context(|| format!("the browser's answer to {method}"))?;
+            let message = message.with_context(|| format!("wait for the browser's response to {method}"))?;
             if message["id"] != json!(self.number) {
                 self.said.push_back(message);
                 continue;
@@ -138,14 +132,11 @@ impl Browser {
         }
     }
 
-    /// Goes to a page and waits until it is loaded.
-    ///
-    /// # Errors
-    /// Nobody answers there.
+    /// Navigates to `url` and waits until the page has loaded.
     pub fn open(&mut self, url: &str) -> Result<()> {
-        let went = self.call("Page.navigate", &json!({ "url": url }))?;
-        if let Some(why) = went["errorText"].as_str() {
-            bail!("{url}: {why}");
+        let navigation = self.call("Page.navigate", &json!({ "url": url }))?;
+        if let Some(error) = navigation["errorText"].as_str() {
+            bail!("{url}: {error}");
         }
         let is_loaded = "document.readyState === 'complete' && location.href !== 'about:blank'";
         crate::wait_until(&format!("{url} is loaded"), ANSWER_LIMIT, || {
@@ -156,24 +147,18 @@ impl Browser {
         })
     }
 
-    /// The value of an expression on the page.
-    ///
-    /// # Errors
-    /// It throws.
+    /// Evaluates a JavaScript expression on the page. Fails if it throws.
     pub fn evaluate(&mut self, expression: &str) -> Result<Value> {
-        let wanted =
+        let params =
             json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
-        let answer = self.call("Runtime.evaluate", &wanted)?;
-        if answer["exceptionDetails"].is_object() {
-            bail!("{expression}: {}", answer["exceptionDetails"]);
+        let response = self.call("Runtime.evaluate", &params)?;
+        if response["exceptionDetails"].is_object() {
+            bail!("{expression}: {}", response["exceptionDetails"]);
         }
-        Ok(answer["result"]["value"].clone())
+        Ok(response["result"]["value"].clone())
     }
 
-    /// The text of the first element that the selector finds; empty without one.
-    ///
-    /// # Errors
-    /// No such selector.
+    /// The text of the first element that matches `selector`; empty if there is none.
     pub fn text(&mut self, selector: &str) -> Result<String> {
         let found = self.evaluate(&format!(
             "(document.querySelector({}) || {{}}).textContent || ''",
@@ -182,12 +167,9 @@ impl Browser {
         Ok(found.as_str().unwrap_or_default().to_owned())
     }
 
-    /// Errors of the console and of scripts, until now.
-    ///
-    /// # Errors
-    /// The browser is gone.
+    /// The console errors and uncaught exceptions so far.
     pub fn errors(&mut self) -> Result<Vec<String>> {
-        // What was sent before its answer is here after it.
+        // A round trip ensures that all earlier events have been received.
         self.evaluate("0")?;
         let is_error = |message: &&Value| match message["method"].as_str() {
             Some("Runtime.exceptionThrown") => true,
@@ -195,34 +177,28 @@ impl Browser {
             Some("Log.entryAdded") => message["params"]["entry"]["level"] == "error",
             Some(_) | None => false,
         };
-        let said = self.said.iter().filter(is_error);
-        Ok(said.map(|message| message["params"].to_string()).collect())
+        let errors = self.said.iter().filter(is_error);
+        Ok(errors.map(|message| message["params"].to_string()).collect())
     }
 
-    /// The page as this look shows it.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub fn picture(&mut self, look: Look, file: &PathBuf) -> Result<()> {
-        let scheme = if look.is_dark { "dark" } else { "light" };
+    /// Saves a screenshot as PNG.
+    pub fn picture(&mut self, viewport: Look, file: &PathBuf) -> Result<()> {
+        let scheme = if viewport.is_dark { "dark" } else { "light" };
         let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.call("Emulation.setEmulatedMedia", &media)?;
-        self.resize(look.width, look.height.unwrap_or(800))?;
-        if look.height.is_none() {
-            let whole = self.evaluate("document.documentElement.scrollHeight")?;
-            let whole = u32::try_from(whole.as_u64().unwrap_or(800)).unwrap_or(800);
-            self.resize(look.width, whole)?;
+        self.resize(viewport.width, viewport.height.unwrap_or(800))?;
+        if viewport.height.is_none() {
+            let page_height = self.evaluate("document.documentElement.scrollHeight")?;
+            let page_height = u32::try_from(page_height.as_u64().unwrap_or(800)).unwrap_or(800);
+            self.resize(viewport.width, page_height)?;
         }
-        let taken = self.call("Page.captureScreenshot", &json!({ "format": "png" }))?;
-        let data = taken["data"].as_str().context("no picture")?;
+        let screenshot = self.call("Page.captureScreenshot", &json!({ "format": "png" }))?;
+        let data = screenshot["data"].as_str().context("no screenshot data")?;
         let bytes = base64::engine::general_purpose::STANDARD.decode(data)?;
         std::fs::write(file, bytes).with_context(|| format!("write {}", file.display()))
     }
 
-    /// Another size of the window.
-    ///
-    /// # Errors
-    /// The browser is gone.
+    /// Resizes the viewport.
     pub fn resize(&mut self, width: u32, height: u32) -> Result<()> {
         let size = json!({
             "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600,
@@ -234,7 +210,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Its processes are in the clients' control group, which ends with the cluster in any case.
+        // Leftover processes are killed with the clients' cgroup.
         let _ = self.call("Browser.close", &json!({}));
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,5 +1,5 @@
-//! Daemons with a clock that is wrong: one that jumps, runs too fast or too slow, or stands still, as the clock of a
-//! guest does whose host stopped it and did not say so. Its guard and its PostgreSQL see the right time.
+//! Clock faults for a daemon: jumps, drift, or a stopped clock, as in a paused virtual machine. The
+//! guard and PostgreSQL keep the real time.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -11,19 +11,19 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::member::Member;
 
-/// How wrong a clock is from now on.
+/// The deviation of a daemon's clock from the real time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wrong {
-    /// Added to wall time. Unit: seconds.
+    /// Offset of the wall clock, in seconds.
     pub wall: i64,
-    /// By how much the clocks that measure time spans are ahead.
+    /// Offset of the monotonic clocks.
     pub ahead: Duration,
-    /// How much faster they run; −1 000 000 is standing still. Unit: parts per million.
+    /// Drift of the monotonic clocks, in parts per million; −1 000 000 stops them.
     pub faster: i64,
 }
 
 impl Member {
-    /// Its daemon has a clock of its own from its next start on: right, until it is said otherwise.
+    /// Preloads the clock library from the daemon's next start, initially without skew.
     pub(crate) fn own_clock(&mut self, library: &Path) -> Result<()> {
         self.write_clock(Wrong::default())?;
         self.through = vec![
@@ -34,18 +34,15 @@ impl Member {
         Ok(())
     }
 
-    /// Makes its daemon's clock wrong, at once.
-    ///
-    /// # Errors
-    /// It has none of its own: see [`crate::Wanted::own_clocks`].
-    pub fn set_clock(&self, wrong: Wrong) -> Result<()> {
-        anyhow::ensure!(self.has_clock(), "{} has the machine's clock", self.name);
-        self.write_clock(wrong)
+    /// Skews the daemon's clock immediately. Requires [`crate::ClusterBuilder::fake_clocks`].
+    pub fn set_clock(&self, skew: Wrong) -> Result<()> {
+        anyhow::ensure!(self.has_clock(), "{} has no fake clock", self.name);
+        self.write_clock(skew)
     }
 
-    /// It has a clock of its own, and that one is wrong.
+    /// Whether the daemon's clock is currently skewed.
     pub fn has_wrong_clock(&self) -> bool {
-        fs::read(self.clock()).is_ok_and(|words| words.iter().any(|byte| *byte != 0))
+        fs::read(self.clock()).is_ok_and(|bytes| bytes.iter().any(|byte| *byte != 0))
     }
 
     fn has_clock(&self) -> bool {
@@ -56,25 +53,26 @@ impl Member {
         self.folder.join("clock")
     }
 
-    /// Four numbers of nanoseconds, as `wrong_clock.c` reads them. In one write: it may be reading.
-    fn write_clock(&self, wrong: Wrong) -> Result<()> {
+    /// Writes the four integers that `wrong_clock.c` reads. Uses a single write, because the daemon
+    /// reads concurrently.
+    fn write_clock(&self, skew: Wrong) -> Result<()> {
         let nanoseconds = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
-        let since = if wrong.faster == 0 {
+        let since = if skew.faster == 0 {
             0
         } else {
             nanoseconds(now)
         };
         let numbers = [
-            wrong.wall.saturating_mul(1_000_000_000),
-            nanoseconds(wrong.ahead),
+            skew.wall.saturating_mul(1_000_000_000),
+            nanoseconds(skew.ahead),
             since,
-            wrong.faster,
+            skew.faster,
         ];
-        let words: Vec<u8> = numbers.iter().flat_map(|it| it.to_ne_bytes()).collect();
+        let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
         let mut options = fs::File::options();
         let file = options.create(true).truncate(false).write(true);
-        let file = file.open(self.clock()).context("open a clock")?;
-        file.write_all_at(&words, 0).context("write a clock")
+        let file = file.open(self.clock()).context("open the clock file")?;
+        file.write_all_at(&bytes, 0).context("write the clock file")
     }
 }

@@ -1,4 +1,4 @@
-//! A whole cluster: how it is described, made, asked and taken down.
+//! Configures, starts, queries and tears down a test cluster.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,63 +33,64 @@ use crate::store::Store;
 use crate::wait::wait_until;
 use crate::writer::{self, History, WriterOptions, Writers};
 
-/// How long anything may take that should take seconds: machines are noisy.
+/// Timeout for operations that normally take seconds; generous for busy machines.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// How long one question over HTTP may take.
+/// Timeout of one HTTP GET request.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 /// Size of a host's sparse disk in the production-like fixture, in megabytes.
 const PRODUCTION_DISK: u32 = 4000;
 
-/// What the cluster's stanza is called.
+/// The repository setting that selects the pgBackRest stanza.
 const STANZA: &str = "pgbackrest:main";
 
-/// What is wanted.
+/// The configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// Name, for kept logs.
+    /// The cluster name; also names the logs kept after a failure.
     pub name: String,
-    /// Members with PostgreSQL.
+    /// The number of members with PostgreSQL.
     pub databases: u8,
-    /// Members without.
+    /// The number of witnesses.
     pub witnesses: u8,
-    /// Times of the lease.
+    /// The timing preset.
     pub preset: String,
-    /// PostgreSQL's major; none is the distribution's.
+    /// The PostgreSQL major version; `None` uses the distribution's.
     pub major: Option<u32>,
-    /// First loopback address (`127.0.0.N`); none makes namespaces.
+    /// `N` of the first loopback address `127.0.0.N`; `None` uses network namespaces.
     pub loopback: Option<u8>,
-    /// What each member's volume lies on; none is the machine's own disk.
+    /// The storage behind each member's volume; `None` uses the machine's disk.
     pub disk: Option<Disk>,
-    /// The place of a member that runs under a booted systemd.
+    /// The index of a member that runs in a systemd container.
     pub booted: Option<usize>,
-    /// The folder that the members' programs are in; none: what was built with this test.
+    /// The directory of the members' binaries; `None` uses those built with this test.
     pub programs: Option<PathBuf>,
-    /// More configuration, for every member.
+    /// Additional configuration for every member.
     pub more_config: String,
-    /// Lines of `[settings]`: what the cluster is founded with.
+    /// Lines of `[settings]`, which apply at bootstrap.
     pub settings: String,
-    /// All members archive into a directory of the cluster's folder.
+    /// The members archive to a repository in the cluster's directory.
     pub has_repository: bool,
-    /// pgBackRest keeps that directory.
+    /// The repository is managed by pgBackRest.
     pub has_pgbackrest: bool,
-    /// An object store takes its place.
+    /// The repository is in an object store.
     pub has_object_store: bool,
-    /// More lines of `[backup]`.
+    /// Additional lines of `[backup]`.
     pub backup_config: String,
-    /// What runs on the hosts instead of us.
+    /// A baseline that runs on the hosts instead of Matriarch.
     pub control: Option<Control>,
-    /// Each daemon has a clock that can be made wrong.
+    /// Each daemon has a clock that can be skewed.
     pub own_clocks: bool,
-    /// The repository lies on a disk of its own.
+    /// The repository has its own disk.
     pub has_repository_disk: bool,
-    /// So many of the last members are in no list but their own: the cluster is founded without them.
+    /// The number of members, counted from the last, that are not among the founding members.
     pub later: usize,
     /// The variant of the production-like fixture, if that is used.
     pub production: Option<Profile>,
 }
 
 impl Wanted {
-    /// Three members, preset `lan`, the distribution's PostgreSQL, namespaces.
+    /// Three members in network namespaces, with the preset `lan` and the distribution's
+    /// PostgreSQL.
     pub fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -121,139 +122,134 @@ impl Wanted {
         self.host_disks(PRODUCTION_DISK)
     }
 
-    /// Without us: the hosts run this.
+    /// Runs a baseline instead of Matriarch.
     pub fn control(mut self, control: Control) -> Self {
         self.control = Some(control);
         self
     }
 
-    /// With a repository of backups and archived WAL.
+    /// Adds a repository for backups and archived WAL.
     pub fn repository(mut self) -> Self {
         self.has_repository = true;
         self
     }
 
-    /// The same, on a disk that can be made to stand still.
+    /// Adds a repository on its own disk, which can be frozen.
     pub fn repository_disk(mut self) -> Self {
         self.has_repository_disk = true;
         self.repository()
     }
 
-    /// With a repository in an object store, whose line can be spoiled: see [`Cluster::spoil_store`].
+    /// Adds a repository in an object store; see [`Cluster::set_store_fault`].
     pub fn object_store(mut self) -> Self {
         self.has_object_store = true;
         self.repository()
     }
 
-    /// With a repository that pgBackRest keeps.
+    /// Adds a repository managed by pgBackRest.
     pub fn pgbackrest(mut self) -> Self {
         self.has_pgbackrest = true;
         self.repository()
     }
 
-    /// With a repository, and more lines of `[backup]`.
+    /// Adds a repository, with additional lines of `[backup]`.
     pub fn repository_with(mut self, lines: &str) -> Self {
         self.backup_config.push_str(lines);
         self.repository()
     }
 
-    /// Another preset.
+    /// Sets the timing preset.
     pub fn preset(mut self, preset: &str) -> Self {
         preset.clone_into(&mut self.preset);
         self
     }
 
-    /// Another number of members with and without PostgreSQL.
+    /// Sets the number of members with PostgreSQL and of witnesses.
     pub fn members(mut self, databases: u8, witnesses: u8) -> Self {
         self.databases = databases;
         self.witnesses = witnesses;
         self
     }
 
-    /// Another major.
+    /// Sets the PostgreSQL major version.
     pub fn major(mut self, major: u32) -> Self {
         self.major = Some(major);
         self
     }
 
-    /// On loopback addresses instead of namespaces.
+    /// Uses loopback addresses instead of network namespaces.
     pub fn on_loopback(mut self, first: u8) -> Self {
         self.loopback = Some(first);
         self
     }
 
-    /// Volumes that can be filled.
+    /// Uses small volumes that can be filled.
     pub fn small_disks(mut self, megabytes: u32) -> Self {
         self.disk = Some(Disk::InMemory(megabytes));
         self
     }
 
-    /// Volumes that can be made to stand still.
+    /// Uses volumes that can be frozen.
     pub fn block_disks(mut self, megabytes: u32) -> Self {
         self.disk = Some(Disk::Block(megabytes));
         self
     }
 
-    /// Everything a host keeps lies on a disk of its own: its power can be cut.
+    /// Gives each host its own disk for all its state, so that a power loss can be simulated.
     pub fn host_disks(mut self, megabytes: u32) -> Self {
         self.disk = Some(Disk::Host(megabytes));
         self
     }
 
-    /// The last ones belong to the cluster only once somebody adds them.
+    /// Leaves the last `members` out of the founding members, so that the test can add them.
     pub fn later(mut self, members: usize) -> Self {
         self.later = members;
         self
     }
 
-    /// Daemons whose clocks can be made wrong.
+    /// Gives each daemon a clock that can be skewed.
     pub fn own_clocks(mut self) -> Self {
         self.own_clocks = true;
         self
     }
 
-    /// The member at this place is installed as a package would, under a booted systemd.
-    pub fn under_systemd(mut self, place: usize) -> Self {
-        self.booted = Some(place);
+    /// Runs the member with this index in a systemd container, installed as from a package.
+    pub fn under_systemd(mut self, index: usize) -> Self {
+        self.booted = Some(index);
         self
     }
 
-    /// Members run the programs of this folder, until they are upgraded.
+    /// Runs the binaries in this directory until a member is upgraded.
     pub fn programs(mut self, folder: PathBuf) -> Self {
         self.programs = Some(folder);
         self
     }
 
-    /// More configuration, for every member: whole tables.
+    /// Appends TOML tables to every member's configuration.
     pub fn config(mut self, text: &str) -> Self {
         self.more_config.push_str(text);
         self
     }
 
-    /// Founded in this durability mode.
+    /// Sets the initial durability mode.
     pub fn mode(self, mode: &str) -> Self {
         self.setting(&format!("mode = \"{mode}\""))
     }
 
-    /// Founded with this setting, as its line in the table.
+    /// Adds a line to `[settings]`.
     pub fn setting(mut self, line: &str) -> Self {
         self.settings.push_str(line);
         self.settings.push('\n');
         self
     }
 
-    /// Makes hosts, folders and files; starts nothing.
-    ///
-    /// # Errors
-    /// Not root, something is not installed, or not built.
+    /// Creates the hosts, directories and configuration files without starting anything. Requires
+    /// root.
     pub fn make(self) -> Result<Cluster> {
         Cluster::make(self)
     }
 
-    /// Makes it, starts all members, waits until every standby streams.
-    ///
-    /// # Errors
-    /// It did not become healthy.
+    /// Creates the cluster, starts all members and waits until every standby streams.
     pub fn start(self) -> Result<Cluster> {
         let control = self.control;
         let mut cluster = self.make()?;
@@ -267,12 +263,12 @@ impl Wanted {
     }
 }
 
-/// A running cluster. Dropping it leaves nothing behind, whatever happened.
+/// A test cluster. Dropping it removes all its processes, namespaces and files.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Members, in order of their addresses.
+    /// The members, in address order.
     pub members: Vec<Member>,
-    /// Its folder.
+    /// The cluster's directory.
     pub folder: PathBuf,
     /// The clients' host.
     pub clients: Host,
@@ -284,12 +280,12 @@ pub struct Cluster {
     is_finished: bool,
     tls: Option<Arc<rustls::ClientConfig>>,
     mounts: Option<MountNamespaces>,
-    // Last: dropped after everything else, it ends what is left and removes the folder.
+    // Must be dropped last: it kills the remaining processes and removes the directory.
     reaper: Option<Reaper>,
 }
 
 impl Cluster {
-    fn make(wanted: Wanted) -> Result<Self> {
+    fn make(builder: Wanted) -> Result<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(1);
         sweep()?;
         orphans::adopt();
@@ -298,16 +294,16 @@ impl Cluster {
         let group = cgroup_root()?.join(&prefix);
         let folder = scratch().join(&prefix);
         let reaper = Reaper::start(&group, &prefix, &folder)?;
-        fs::create_dir_all(&folder).context("make the cluster's folder")?;
+        fs::create_dir_all(&folder).context("create the cluster's directory")?;
         fs::set_permissions(&folder, fs::Permissions::from_mode(0o755))?;
-        fs::create_dir(&group).context("make the cluster's control group (root is needed)")?;
-        let network = match wanted.loopback {
+        fs::create_dir(&group).context("create the cluster's cgroup (requires root)")?;
+        let network = match builder.loopback {
             None => Some(Network::new(&prefix)?),
             Some(_) => None,
         };
         let host = |name: &str, number: u8| -> Result<Host> {
             let group = group.join(name);
-            fs::create_dir(&group).context("make a host's control group")?;
+            fs::create_dir(&group).context("create a host's cgroup")?;
             let (namespace, address) = match &network {
                 Some(network) => {
                     let (namespace, address) = network.add_host(name, number)?;
@@ -315,7 +311,7 @@ impl Cluster {
                 }
                 None => (
                     None,
-                    format!("127.0.0.{}", wanted.loopback.unwrap_or(1) + number - 1),
+                    format!("127.0.0.{}", builder.loopback.unwrap_or(1) + number - 1),
                 ),
             };
             Ok(Host {
@@ -327,26 +323,26 @@ impl Cluster {
             })
         };
         let mut members = Vec::new();
-        for number in 1..=wanted.databases + wanted.witnesses {
+        for number in 1..=builder.databases + builder.witnesses {
             let name = format!("m{number}");
             members.push(Member {
                 host: host(&name, number)?,
                 folder: folder.join(&name),
-                bin: programs::postgres_bin(wanted.major)?,
-                is_witness: number > wanted.databases,
+                bin: programs::postgres_bin(builder.major)?,
+                is_witness: number > builder.databases,
                 through: Vec::new(),
-                program: match &wanted.programs {
+                program: match &builder.programs {
                     Some(folder) => folder.join("clusterd"),
                     None => programs::ours("clusterd")?,
                 },
                 booted: None,
-                control: wanted.control,
+                control: builder.control,
                 daemon: None,
                 name,
             });
         }
         let clients_group = group.join("clients");
-        fs::create_dir(&clients_group).context("make the clients' control group")?;
+        fs::create_dir(&clients_group).context("create the clients' cgroup")?;
         let clients = Host {
             name: "clients".to_owned(),
             address: network
@@ -357,7 +353,7 @@ impl Cluster {
             group: clients_group,
         };
         let runtime = runtime_in(clients.namespace.clone())?;
-        let store = match wanted.has_object_store {
+        let store = match builder.has_object_store {
             true => Some(Store::start(&clients, &runtime)?),
             false => None,
         };
@@ -365,7 +361,7 @@ impl Cluster {
             members,
             folder,
             clients,
-            wanted,
+            wanted: builder,
             runtime: Some(runtime),
             store,
             announced: Vec::new(),
@@ -430,12 +426,12 @@ impl Cluster {
         network.map_or("127.0.0.0/8".to_owned(), Network::range)
     }
 
-    /// Where the repository is, if there is one.
+    /// The path of the repository.
     pub fn repository(&self) -> PathBuf {
         self.folder.join("repository")
     }
 
-    /// The program that archives and restores, where PostgreSQL's user may run it.
+    /// A copy of `clusterd-backup` that the user `postgres` can execute.
     pub fn backup_program(&self) -> PathBuf {
         self.folder.join("clusterd-backup")
     }
@@ -445,7 +441,7 @@ impl Cluster {
             return Ok(String::new());
         }
         let (repository, program) = (self.repository(), self.backup_program());
-        fs::create_dir(&repository).context("make the repository")?;
+        fs::create_dir(&repository).context("create the repository")?;
         if self.wanted.has_repository_disk {
             self.mount_repository()?;
         }
@@ -456,7 +452,7 @@ impl Cluster {
         };
         fs::copy(built, &program).context("copy clusterd-backup")?;
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
-        let mut place = format!("repository = \"{}\"", repository.display());
+        let mut location = format!("repository = \"{}\"", repository.display());
         if self.wanted.has_pgbackrest {
             let file = self.folder.join("pgbackrest.conf");
             let lines = format!(
@@ -464,37 +460,37 @@ impl Cluster {
                 repository.display()
             );
             fs::write(&file, lines).context("write pgBackRest's configuration")?;
-            place = format!(
+            location = format!(
                 "repository = \"{STANZA}\"\ncredentials = \"{}\"",
                 file.display()
             );
         }
         if let Some(store) = &self.store {
-            place = self.store_config(store)?;
+            location = self.store_config(store)?;
         }
         Ok(format!(
-            "\n[backup]\n{place}\nbinary = \"{}\"\n{}",
+            "\n[backup]\n{location}\nbinary = \"{}\"\n{}",
             program.display(),
             self.wanted.backup_config
         ))
     }
 
-    /// How `clusterd-backup` is told which repository is the cluster's.
+    /// The `clusterd-backup` arguments that select the cluster's repository.
     pub fn repository_arguments(&self) -> Vec<String> {
-        let (place, file) = match (&self.store, self.wanted.has_pgbackrest) {
+        let (location, file) = match (&self.store, self.wanted.has_pgbackrest) {
             (Some(_), _) => (Cluster::store_place(), Some(self.store_credentials())),
             (None, true) => (STANZA.to_owned(), Some(self.folder.join("pgbackrest.conf"))),
             (None, false) => (self.repository().display().to_string(), None),
         };
         let file = file.map(|file| ["--credentials".to_owned(), file.display().to_string()]);
-        let place = ["--repository".to_owned(), place];
-        place
+        let location = ["--repository".to_owned(), location];
+        location
             .into_iter()
             .chain(file.into_iter().flatten())
             .collect()
     }
 
-    /// Whether its members archive.
+    /// Whether the cluster has a repository.
     pub fn has_repository(&self) -> bool {
         self.wanted.has_repository
     }
@@ -523,10 +519,10 @@ impl Cluster {
             (None, None) => format!("hba = [\"host all all {clients} trust\"]"),
         };
         let founders = members.len() - self.wanted.later;
-        for (place, member) in self.members.iter_mut().enumerate() {
-            fs::create_dir_all(&member.folder).context("make a member's folder")?;
+        for (index, member) in self.members.iter_mut().enumerate() {
+            fs::create_dir_all(&member.folder).context("create a member's directory")?;
             member.make_folders()?;
-            let is_booted = self.wanted.booted == Some(place);
+            let is_booted = self.wanted.booted == Some(index);
             let (state_dir, data_dir) = match is_booted {
                 true => (booted::STATE_DIR.into(), booted::DATA_DIR.into()),
                 false => (member.state_dir(), member.data_dir()),
@@ -538,7 +534,7 @@ impl Cluster {
                 cluster: &self.wanted.name,
                 member: &member.name,
                 address: &member.host.address,
-                members: if place < founders {
+                members: if index < founders {
                     &members[..founders]
                 } else {
                     &members
@@ -546,7 +542,7 @@ impl Cluster {
                 witnesses: &witnesses,
                 preset: &self.wanted.preset,
                 listen: match is_booted {
-                    // As installed, so that clusterctl finds the member of its own host.
+                    // As in a real installation, so that clusterctl finds the local member.
                     true => "0.0.0.0",
                     false => &member.host.address,
                 },
@@ -577,10 +573,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts every member that does not run.
-    ///
-    /// # Errors
-    /// One could not be started.
+    /// Starts every member that is not running.
     pub fn start_all(&mut self) -> Result<()> {
         for member in &mut self.members {
             if !member.is_running() {
@@ -590,12 +583,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// ERROR lines that contain this text are expected and do not fail the test.
+    /// Allows ERROR log lines that contain `text`, which would otherwise fail [`Self::finish`].
     pub fn expect_error(&mut self, text: &str) {
         self.announced.push(text.to_owned());
     }
 
-    /// Runs a future where the clients live.
+    /// Runs a future in the clients' network namespace.
     pub fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         let runtime = self
             .runtime
@@ -604,10 +597,10 @@ impl Cluster {
         let task = runtime.spawn(future);
         runtime
             .block_on(task)
-            .expect("a client's task does not panic")
+            .expect("client task panicked")
     }
 
-    /// Starts a future where the clients live, and does not wait for it.
+    /// Spawns a future in the clients' network namespace.
     pub fn start_task(&self, future: impl Future<Output = ()> + Send + 'static) {
         let runtime = self
             .runtime
@@ -616,19 +609,13 @@ impl Cluster {
         runtime.spawn(future);
     }
 
-    /// `GET` from a member.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Sends a GET request to a member.
     pub fn get(&self, member: usize, path: &str) -> Result<Answer> {
         let (endpoint, path) = (self.endpoint(member), path.to_owned());
         self.run(async move { endpoint.send("GET", &path, "", ASK_LIMIT).await })
     }
 
-    /// Any method with the token, and a body if there is one.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Sends a request with the admin token to a member.
     pub fn send(&self, member: usize, method: &str, path: &str, body: &str) -> Result<Answer> {
         let endpoint = self.endpoint(member);
         let (method, path) = (method.to_owned(), path.to_owned());
@@ -640,10 +627,10 @@ impl Cluster {
         self.run(async move { endpoint.send(&method, &path, &rest, PATIENCE).await })
     }
 
-    /// Members that say they serve as primary.
+    /// The members that report themselves as primary.
     pub fn primaries(&self) -> Vec<usize> {
-        let says_yes = |member: &usize| match self.wanted.control {
-            // Nobody else could be it.
+        let is_primary = |member: &usize| match self.wanted.control {
+            // A plain server has no HTTP API and no other candidate.
             Some(Control::Plain) => self.sql(*member, "SELECT 1").is_ok(),
             _ => {
                 !self.members[*member].is_witness
@@ -652,13 +639,10 @@ impl Cluster {
                         .is_ok_and(|answer| answer.status == 200)
             }
         };
-        (0..self.members.len()).filter(says_yes).collect()
+        (0..self.members.len()).filter(is_primary).collect()
     }
 
-    /// Waits until exactly one member serves as primary; its place.
-    ///
-    /// # Errors
-    /// None within the limit.
+    /// Waits until exactly one member is primary, and returns its index.
     pub fn wait_primary(&self, limit: Duration) -> Result<usize> {
         wait_until("one primary", limit, || match self.primaries()[..] {
             [primary] => Ok(primary),
@@ -666,10 +650,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until a primary other than `old` serves.
-    ///
-    /// # Errors
-    /// None within the limit.
+    /// Waits until the only primary is a member other than `old`, and returns its index.
     pub fn wait_other_primary(&self, old: usize, limit: Duration) -> Result<usize> {
         wait_until("another primary", limit, || match self.primaries()[..] {
             [primary] if primary != old => Ok(primary),
@@ -677,61 +658,56 @@ impl Cluster {
         })
     }
 
-    /// Waits until one primary serves and every other member with PostgreSQL streams; the primary.
-    ///
-    /// # Errors
-    /// Not within the limit.
+    /// Waits until there is one primary and all standbys stream. Returns the primary.
     pub fn wait_healthy(&self, limit: Duration) -> Result<usize> {
         self.wait_streaming(usize::from(self.wanted.databases) - 1, limit)
     }
 
-    /// Waits until one primary serves, so many standbys stream, and commits are confirmed as the mode
-    /// says: before that a lost primary is waited for. The primary.
-    ///
-    /// # Errors
-    /// Not within the limit.
+    /// Waits until there is one primary, `standbys` standbys stream, and replication is synchronous
+    /// if the mode requires it; until then, a lost primary would not be replaced. Returns the
+    /// primary.
     pub fn wait_streaming(&self, standbys: usize, limit: Duration) -> Result<usize> {
         let what = format!("one primary and {standbys} streaming standbys");
         wait_until(&what, limit, || {
             let [primary] = self.primaries()[..] else {
                 return Err(self.seen());
             };
-            let seen = self.get(primary, "/cluster").map(|answer| answer.json());
-            let seen = seen.unwrap_or(Value::Null);
-            let streaming = members_of(&seen)
+            let status = self.get(primary, "/cluster").map(|answer| answer.json());
+            let status = status.unwrap_or(Value::Null);
+            let streaming = members_of(&status)
                 .iter()
                 .filter(|m| m["state"] == "streaming")
                 .count();
-            // The primary's word may be a moment old: each standby must say so itself, too.
+            // The primary's view may be stale, so each standby must report that it is ready too.
             let ready = (0..self.members.len())
-                .filter(|place| {
-                    self.get(*place, "/replica")
-                        .is_ok_and(|said| said.status == 200)
+                .filter(|index| {
+                    self.get(*index, "/replica")
+                        .is_ok_and(|response| response.status == 200)
                 })
                 .count();
             let is_confirmed =
-                standbys == 0 || self.wanted.control.is_some() || is_confirmed(&seen["durability"]);
+                standbys == 0 || self.wanted.control.is_some() || is_confirmed(&status["durability"]);
             match streaming == standbys && ready == standbys && is_confirmed {
                 true => Ok(primary),
-                false => Err(format!("{ready} ready standbys, {seen}")),
+                false => Err(format!("{ready} ready standbys, {status}")),
             }
         })
     }
 
-    /// What each member says of itself now, for messages.
+    /// Each member's own status, for failure messages.
     pub fn seen(&self) -> String {
-        let mut said = BTreeMap::new();
-        for (place, member) in self.members.iter().enumerate() {
-            let answer = match self.get(place, "/patroni") {
+        let mut statuses = BTreeMap::new();
+        for (index, member) in self.members.iter().enumerate() {
+            let answer = match self.get(index, "/patroni") {
                 Ok(answer) => format!("{} {}", answer.status, answer.body.trim()),
                 Err(error) => format!("{error:#}"),
             };
-            said.insert(member.name.clone(), answer);
+            statuses.insert(member.name.clone(), answer);
         }
-        format!("{said:#?}")
+        format!("{statuses:#?}")
     }
 
-    /// How the tests log in to PostgreSQL.
+    /// The credentials that tests use for PostgreSQL.
     pub fn login(&self) -> Login {
         Login {
             user: self
@@ -743,10 +719,7 @@ impl Cluster {
         }
     }
 
-    /// First column of what a member's PostgreSQL answers, over the network.
-    ///
-    /// # Errors
-    /// Refused.
+    /// Runs SQL on a member over TCP, and returns the first column.
     pub fn sql(&self, member: usize, sql: &str) -> Result<Vec<String>> {
         self.sql_in(member, "postgres", sql)
     }
@@ -764,29 +737,20 @@ impl Cluster {
         answer.with_context(|| format!("{}: {sql}", self.members[member].name))
     }
 
-    /// `clusterctl`, asking any member; what it printed.
-    ///
-    /// # Errors
-    /// It failed; with what it said.
+    /// Runs `clusterctl` and returns its stdout. On failure, the error contains its output.
     pub fn ctl(&self, arguments: &[&str]) -> Result<String> {
         Host::run(self.ctl_command(arguments)?)
     }
 
-    /// What `clusterctl status` prints, also while the cluster is not well.
-    ///
-    /// # Errors
-    /// It could not be started.
+    /// The output of `clusterctl status`, regardless of its exit code.
     pub fn status(&self) -> Result<String> {
         let mut command = self.ctl_command(&["status"])?;
-        let answer = orphans::output(&mut command).context("start clusterctl")?;
-        let said = [answer.stdout, answer.stderr].concat();
-        Ok(String::from_utf8_lossy(&said).into_owned())
+        let output = orphans::output(&mut command).context("start clusterctl")?;
+        let text = [output.stdout, output.stderr].concat();
+        Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// `clusterctl` with token and endpoints, where the clients live.
-    ///
-    /// # Errors
-    /// It is not built.
+    /// A `clusterctl` command on the clients' host, with the token and all endpoints set.
     pub fn ctl_command(&self, arguments: &[&str]) -> Result<std::process::Command> {
         let mut command = self.clients.command(&programs::ours("clusterctl")?);
         let endpoint = |member| format!("{}:{GRPC_PORT}", self.host_name(member));
@@ -800,10 +764,8 @@ impl Cluster {
         Ok(command)
     }
 
-    /// Replaces one text in a member's file.
-    ///
-    /// # Errors
-    /// It is not there.
+    /// Replaces the first occurrence of `old` in a member's configuration file. Fails if there is
+    /// none.
     pub fn edit_config(&self, member: usize, old: &str, new: &str) -> Result<()> {
         let file = self.members[member].config_file();
         let text = fs::read_to_string(&file)?;
@@ -811,39 +773,30 @@ impl Cluster {
         write_private(&file, &text.replacen(old, new, 1))
     }
 
-    /// Addresses of all members but one.
+    /// The addresses of all other members.
     pub fn peers_of(&self, member: usize) -> Vec<String> {
         let others = self
             .members
             .iter()
             .enumerate()
-            .filter(|(place, _)| *place != member);
+            .filter(|(index, _)| *index != member);
         others
             .map(|(_, other)| other.host.address.clone())
             .collect()
     }
 
-    /// Cuts a member off from all other members; clients still reach it.
-    ///
-    /// # Errors
-    /// No network to cut.
+    /// Partitions a member from all other members. Clients still reach it.
     pub fn isolate(&self, member: usize) -> Result<()> {
         self.members[member].cut(&Cut::Peers(self.peers_of(member)))
     }
 
-    /// Makes the table of the writers and starts `writers` of them against all members.
-    ///
-    /// # Errors
-    /// There is no primary to make the table on.
+    /// Creates the writers' table and starts `writers` writers against all members.
     pub fn start_writers(&self, writers: u32) -> Result<Writers> {
         self.make_table()?;
         Ok(self.writers(&self.writer_options(writers)))
     }
 
-    /// Makes the table of the writers.
-    ///
-    /// # Errors
-    /// There is no primary to make it on.
+    /// Creates the writers' table on the primary.
     pub fn make_table(&self) -> Result<()> {
         let [primary] = self.primaries()[..] else {
             bail!("no primary: {}", self.seen())
@@ -851,7 +804,7 @@ impl Cluster {
         self.sql(primary, writer::TABLE).map(drop)
     }
 
-    /// Every member with PostgreSQL in turn, give up after half a second.
+    /// Options for writers that try each server in turn, with short timeouts.
     pub fn writer_options(&self, writers: u32) -> WriterOptions {
         let databases = self.members.iter().filter(|member| !member.is_witness);
         WriterOptions {
@@ -870,8 +823,8 @@ impl Cluster {
         }
     }
 
-    /// Writers that know one member only and never give a statement up: they hold sessions on it
-    /// whatever happens, and so are the ones to see a second primary.
+    /// Starts writers that use only one member and wait for slow statements. They keep their
+    /// sessions through a fault, so they detect a split-brain.
     pub fn faithful_writers(&self, member: usize, writers: u32) -> Writers {
         let mut options = self.writer_options(writers);
         options.places = vec![(self.members[member].host.address.clone(), POSTGRES_PORT)];
@@ -880,8 +833,8 @@ impl Cluster {
         self.writers(&options)
     }
 
-    /// One writer that asks one member every 20 ms whether it takes a row, whatever that member is: it sees a
-    /// second primary.
+    /// Starts a writer that attempts an insert on one member every 20 ms, even while it is a
+    /// standby, to detect a split-brain.
     pub fn canary(&self, member: usize) -> Writers {
         let mut options = self.writer_options(1);
         options.places = vec![(self.members[member].host.address.clone(), POSTGRES_PORT)];
@@ -892,7 +845,7 @@ impl Cluster {
         self.writers(&options)
     }
 
-    /// Starts writers where the clients live.
+    /// Starts writers on the clients' host.
     pub fn writers(&self, options: &WriterOptions) -> Writers {
         let runtime = self
             .runtime
@@ -901,10 +854,7 @@ impl Cluster {
         Writers::start(runtime.handle(), options)
     }
 
-    /// Acknowledged rows that a member does not have.
-    ///
-    /// # Errors
-    /// It could not be read.
+    /// The acknowledged rows that a member lacks.
     pub fn missing(&self, member: usize, history: &History) -> Result<Vec<writer::Row>> {
         let config = self
             .login()
@@ -916,7 +866,7 @@ impl Cluster {
         })
     }
 
-    /// ERROR lines of all members that were not announced.
+    /// The ERROR log lines of all members that [`Self::expect_error`] did not allow.
     pub fn unexpected_errors(&self) -> Vec<String> {
         let of_member = |member: &Member| -> Vec<String> {
             member.collect_log();
@@ -929,10 +879,8 @@ impl Cluster {
         self.members.iter().flat_map(of_member).collect()
     }
 
-    /// The end of a good test: nothing is kept. Without it logs are kept, whatever the reason.
-    ///
-    /// # Errors
-    /// A member wrote an ERROR line that was not announced.
+    /// Ends a successful test; fails if a member logged an unexpected ERROR. A cluster that is
+    /// dropped without this call keeps its logs.
     pub fn finish(mut self) -> Result<()> {
         let errors = self.unexpected_errors();
         anyhow::ensure!(errors.is_empty(), "unexpected ERROR lines: {errors:#?}");
@@ -965,24 +913,21 @@ impl Drop for Cluster {
         drop(self.reaper.take());
         for member in &mut self.members {
             if let Some(mut child) = member.daemon.take() {
-                // Killed by the cleaner; waited for so that no zombie stays.
+                // The reaper has killed it; collect the zombie.
                 let _ = child.wait();
             }
         }
     }
 }
 
-/// A file that holds secrets: only its owner reads it, as the daemon demands.
-///
-/// # Errors
-/// The folder is not there.
+/// Writes a file with mode 0600, which the daemon requires for secrets.
 pub fn write_private(path: &std::path::Path, text: &str) -> Result<()> {
     fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))
-        .with_context(|| format!("close {}", path.display()))
+        .with_context(|| format!("set the permissions of {}", path.display()))
 }
 
-/// Nobody has to confirm commits, or one rule is live and somebody does.
+/// Whether the mode is `async`, or a single sync quorum applies and has a synchronous standby.
 fn is_confirmed(durability: &Value) -> bool {
     let count = |key: &str| durability[key].as_array().map_or(0, Vec::len);
     durability["mode"] == "async"
@@ -991,12 +936,12 @@ fn is_confirmed(durability: &Value) -> bool {
             && count("confirming") > 0
 }
 
-/// `members` of an answer to `/cluster`.
+/// The `members` array of a `/cluster` response.
 pub fn members_of(cluster: &Value) -> Vec<Value> {
     cluster["members"].as_array().cloned().unwrap_or_default()
 }
 
-/// A runtime all of whose threads are in a network namespace.
+/// Builds a runtime whose threads are all in the given network namespace.
 fn runtime_in(namespace: Option<String>) -> Result<Runtime> {
     let enter = move || {
         if let Some(namespace) = &namespace {
@@ -1004,7 +949,7 @@ fn runtime_in(namespace: Option<String>) -> Result<Runtime> {
                 .map_err(anyhow::Error::from)
                 .and_then(|file| Ok(setns(file, CloneFlags::CLONE_NEWNET)?));
             if let Err(error) = entered {
-                // A client in the wrong network would test nothing.
+                // In the wrong namespace, the test would be meaningless.
                 eprintln!("could not enter {namespace}: {error}");
                 std::process::abort();
             }

@@ -1,6 +1,6 @@
-//! The end of a run: every acknowledged row on every member, the same rows and the same WAL
-//! everywhere. Lag and `streaming` prove nothing: members may stream from each other and differ
-//! [X16], so contents are compared.
+//! The final check of a run: every member has every acknowledged row, and identical rows and WAL.
+//!
+//! Contents are compared because a member can stream without lag and still have diverged.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,26 +14,26 @@ use crate::member::Member;
 use crate::wait::wait_until;
 use crate::writer::{History, Row};
 
-/// Every row, its mark included.
+/// Selects every row with its random mark.
 const ROWS: &str = "SELECT writer || ' ' || number || ' ' || mark FROM written";
 
-/// What was compared and what was found.
+/// The result of comparing the members.
 #[derive(Clone, Debug, Default)]
 pub struct Comparison {
-    /// Rows on the primary.
+    /// The number of rows on the primary.
     pub rows: usize,
     /// Members that lack acknowledged rows, with the rows.
     pub missing: Vec<(String, Vec<Row>)>,
-    /// Rows that one has and another has not, or has with another mark: the member and how many.
+    /// Members whose rows differ from the primary's, with the number of differing rows.
     pub differing: Vec<(String, usize)>,
-    /// What differs in WAL or in the history of timelines.
+    /// Differences in WAL segments or timeline history files.
     pub wal: Vec<String>,
-    /// Segments of WAL compared byte by byte, over all standbys.
+    /// The number of WAL segments compared byte by byte, summed over the standbys.
     pub segments: usize,
 }
 
 impl Comparison {
-    /// Nothing is missing and nothing differs.
+    /// Whether nothing is missing or different.
     pub fn is_equal(&self) -> bool {
         self.missing.is_empty() && self.differing.is_empty() && self.wal.is_empty()
     }
@@ -44,58 +44,53 @@ impl fmt::Display for Comparison {
         write!(f, "{} rows on the primary", self.rows)?;
         for (member, rows) in &self.missing {
             let first = &rows[..rows.len().min(3)];
-            write!(f, "; {member} lacks {}, as {first:?}", rows.len())?;
+            write!(f, "; {member} lacks {} rows, including {first:?}", rows.len())?;
         }
         for (member, rows) in &self.differing {
             write!(f, "; {member} differs in {rows} rows")?;
         }
-        for what in &self.wal {
-            write!(f, "; WAL: {what}")?;
+        for difference in &self.wal {
+            write!(f, "; WAL: {difference}")?;
         }
-        write!(f, "; {} segments of WAL compared", self.segments)
+        write!(f, "; {} WAL segments compared", self.segments)
     }
 }
 
 impl Cluster {
-    /// How many members have PostgreSQL.
+    /// The number of members with PostgreSQL.
     pub fn database_count(&self) -> usize {
         self.members.iter().filter(|m| !m.is_witness).count()
     }
 
-    /// Waits until every standby has replayed what the primary has now.
-    ///
-    /// # Errors
-    /// Not within the limit.
+    /// Waits until every standby has replayed up to the primary's current flush LSN.
     pub fn wait_level(&self, primary: usize, limit: Duration) -> Result<()> {
         let end = self.sql(primary, "SELECT pg_current_wal_flush_lsn()::text")?;
         let end = end.concat();
-        let ask = format!("SELECT (pg_last_wal_replay_lsn() >= '{end}')::text");
+        let query = format!("SELECT (pg_last_wal_replay_lsn() >= '{end}')::text");
         for standby in self.standbys_of(primary) {
             let name = &self.members[standby].name;
             wait_until(&format!("{name} has replayed {end}"), limit, || match self
-                .sql(standby, &ask)
+                .sql(standby, &query)
             {
                 Ok(found) if found == ["true"] => Ok(()),
-                seen => Err(format!("{seen:?}")),
+                other => Err(format!("{other:?}")),
             })?;
         }
         Ok(())
     }
 
-    /// Compares all members with the primary, and the primary with what was acknowledged. Writers
-    /// must have ended; the cluster must be healthy.
-    ///
-    /// # Errors
-    /// Something could not be read: that is no finding, and no proof either.
+    /// Compares each member with the primary and with the acknowledged rows. The writers must have
+    /// stopped and the cluster must be healthy. An error means that the comparison was
+    /// inconclusive.
     pub fn compare(&self, primary: usize, history: &History) -> Result<Comparison> {
         let ended = self
             .sql(primary, crate::sql::SWITCH_WAL)
-            .context("end the segment")?
+            .context("switch the WAL segment")?
             .concat();
         self.wait_level(primary, PATIENCE)?;
-        let wanted = self.rows_of(primary)?;
+        let expected = self.rows_of(primary)?;
         let mut found = Comparison {
-            rows: wanted.len(),
+            rows: expected.len(),
             ..Comparison::default()
         };
         let mut note_missing = |member: &Member, missing: Vec<Row>| {
@@ -108,7 +103,7 @@ impl Cluster {
             note_missing(&self.members[standby], self.missing(standby, history)?);
         }
         for standby in self.standbys_of(primary) {
-            let differ = self.rows_of(standby)?.symmetric_difference(&wanted).count();
+            let differ = self.rows_of(standby)?.symmetric_difference(&expected).count();
             if differ > 0 {
                 let name = self.members[standby].name.clone();
                 found.differing.push((name, differ));
@@ -118,10 +113,7 @@ impl Cluster {
         Ok(found)
     }
 
-    /// Fails unless every member has every acknowledged row and all are equal.
-    ///
-    /// # Errors
-    /// They are not; or something could not be read.
+    /// Fails unless all members are identical and have every acknowledged row.
     pub fn require_complete(&self, history: &History) -> Result<Comparison> {
         let primary = self.wait_healthy(PATIENCE)?;
         let found = self.compare(primary, history)?;
@@ -136,7 +128,7 @@ impl Cluster {
 
     fn standbys_of(&self, primary: usize) -> impl Iterator<Item = usize> + '_ {
         (0..self.members.len())
-            .filter(move |place| *place != primary && !self.members[*place].is_witness)
+            .filter(move |index| *index != primary && !self.members[*index].is_witness)
     }
 
     fn rows_of(&self, member: usize) -> Result<BTreeSet<String>> {
@@ -145,8 +137,8 @@ impl Cluster {
         Ok(rows.into_iter().collect())
     }
 
-    /// Segments of the newest timeline up to the one that has just ended, which both still have, and
-    /// the history of that timeline.
+    /// Compares the current timeline's history file, and its segments up to `ended` that both
+    /// members still have.
     fn compare_wal(
         &self,
         primary: usize,
@@ -155,18 +147,18 @@ impl Cluster {
         found: &mut Comparison,
     ) -> Result<()> {
         let (ours, theirs) = (&self.members[primary], &self.members[standby]);
-        let timeline = ended.get(..8).context("the name of a segment")?;
-        let place = |member: &Member| member.data_dir().join("pg_wal");
+        let timeline = ended.get(..8).context("invalid WAL segment name")?;
+        let wal_dir = |member: &Member| member.data_dir().join("pg_wal");
         let mut compared = 0;
-        for entry in fs::read_dir(place(ours)).context("list the primary's WAL")? {
+        for entry in fs::read_dir(wal_dir(ours)).context("list the primary's WAL")? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             let is_segment = name.len() == ended.len() && name.as_str() <= ended;
             let is_history = name == format!("{timeline}.history");
             if !(is_history || is_segment && name.starts_with(timeline)) {
                 continue;
             }
-            let read = |member: &Member| fs::read(place(member).join(&name)).ok();
-            // Either may recycle an old one, even while it is read: then it is looked at again.
+            let read = |member: &Member| fs::read(wal_dir(member).join(&name)).ok();
+            // A segment may be recycled while it is read, so a mismatch is read again.
             let pair = || (read(ours), read(theirs));
             match Some(pair())
                 .filter(|(our, their)| our == their)
@@ -175,14 +167,14 @@ impl Cluster {
                 (Some(our), Some(their)) if our == their => compared += usize::from(is_segment),
                 (Some(_), Some(_)) => found.wal.push(format!("{name} differs on {}", theirs.name)),
                 (_, None) if is_history || name == ended => {
-                    found.wal.push(format!("{name} is not on {}", theirs.name));
+                    found.wal.push(format!("{name} is missing on {}", theirs.name));
                 }
                 _ => {}
             }
         }
         ensure!(
             compared > 0 || !found.wal.is_empty(),
-            "no segment up to {ended} was there to compare"
+            "no WAL segment up to {ended} was available to compare"
         );
         found.segments += compared;
         Ok(())

@@ -1,43 +1,43 @@
-//! The configuration file of a member, and HAProxy's, as the tests write them.
+//! Generates a member's `clusterd.toml`.
 
 use std::path::Path;
 
 use crate::member::{GRPC_PORT, HTTP_PORT, POSTGRES_PORT};
 
-/// Token that every verb which changes something must show.
+/// The admin token.
 pub const TOKEN: &str = "a-token-of-the-tests-only-0123456789";
-/// The cluster's own secret.
+/// The cluster secret.
 pub const SECRET: &str = "a-secret-of-the-tests-only-0123456789";
 /// Password of every PostgreSQL role the tests use.
 pub const PASSWORD: &str = "only-for-tests";
 
-/// Where the guard's unit has its socket.
+/// The socket of the guard's systemd unit.
 pub const GUARD_SOCKET: &str = "/run/clusterd/guard.sock";
 
-/// What one member's file says.
+/// The values in one member's configuration.
 #[derive(Debug)]
 pub struct ConfigOptions<'a> {
     /// Name of the cluster.
     pub cluster: &'a str,
     /// Name of the member.
     pub member: &'a str,
-    /// Its address.
+    /// The member's address.
     pub address: &'a str,
     /// All members: name and address.
     pub members: &'a [(String, String)],
-    /// Those of them that are witnesses.
+    /// The names of the witnesses.
     pub witnesses: &'a [String],
-    /// `fast`, `lan`, `wan`.
+    /// The timing preset: `fast`, `lan` or `wan`.
     pub preset: &'a str,
-    /// Address that its gRPC and HTTP listen on.
+    /// The listen address for gRPC and HTTP.
     pub listen: &'a str,
-    /// The daemon's own durable state.
+    /// The daemon's state directory.
     pub state_dir: &'a Path,
     /// The data directory.
     pub data_dir: &'a Path,
-    /// Whether the service manager starts the guard, as the installed units do.
+    /// Whether systemd starts the guard, as with the packaged units.
     pub has_guard_unit: bool,
-    /// PostgreSQL's programs.
+    /// The directory of the PostgreSQL binaries.
     pub bin: &'a Path,
     /// Additional lines of `[security]`.
     pub security: &'a str,
@@ -45,7 +45,7 @@ pub struct ConfigOptions<'a> {
     pub access: &'a str,
 }
 
-/// The whole file.
+/// Renders the configuration file.
 pub fn clusterd_toml(options: &ConfigOptions<'_>) -> String {
     let ConfigOptions {
         cluster,

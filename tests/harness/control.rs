@@ -1,7 +1,7 @@
-//! Controls: the hosts of a cluster without us on them. Our suites are tried there: what is known to
-//! lose rows must be seen to lose them, and a server that loses nothing must come out clean.
+//! Baselines that run instead of Matriarch, to validate the test suites: a setup that is known to
+//! lose rows must be reported, and one that loses none must pass.
 //!
-//! A member's daemon is then Patroni, or the server itself, so every fault of [`Member`] works as ever.
+//! Patroni or the postmaster takes the daemon's place, so all faults of [`Member`] still apply.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,22 +15,22 @@ use crate::member::{Member, POSTGRES_PORT, give_to_postgres};
 use crate::programs;
 use crate::{orphans, patroni};
 
-/// What runs instead of us.
+/// What runs on the hosts instead of Matriarch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Control {
-    /// A single PostgreSQL; whoever stopped it starts it again.
+    /// A single PostgreSQL server, which the test must restart itself.
     Plain,
-    /// Patroni with an etcd on each host, at the shortest times it accepts. Nobody confirms commits.
+    /// Patroni with etcd on each host, its shortest timings and asynchronous replication.
     Patroni,
-    /// The same in its synchronous mode.
+    /// The same, with `synchronous_mode`.
     PatroniSync,
 }
 
-/// How long Patroni may take for its first database, and for the copies: it looks once a second at most.
+/// Timeout for Patroni's bootstrap and for cloning. Its loop runs at most once a second.
 const BEGIN_LIMIT: Duration = Duration::from_secs(180);
 
-/// More of Patroni's table `postgresql`. Killed servers must leave no shared memory behind; writers connect
-/// again and again.
+/// Additional lines of Patroni's `postgresql` section. Killed servers must not leak shared memory,
+/// and writers reconnect often.
 const OWN: &str = "  parameters:
     unix_socket_directories: '..'
     dynamic_shared_memory_type: mmap
@@ -40,31 +40,28 @@ const OWN: &str = "  parameters:
   - host all all 0.0.0.0/0 trust";
 
 impl Control {
-    /// How long a primary whose manager is silent keeps its place. Nothing is taken over before.
+    /// How long a primary keeps its role after its manager fails. No failover happens earlier.
     pub fn lease(self) -> Duration {
         match self {
             Control::Plain => Duration::ZERO,
-            // The least that Patroni accepts as `ttl`.
+            // The minimum `ttl` that Patroni accepts.
             Control::Patroni | Control::PatroniSync => Duration::from_secs(20),
         }
     }
 
-    /// Its version.
-    ///
-    /// # Errors
-    /// It is not installed.
+    /// The baseline's name and version.
     pub fn version(self) -> Result<String> {
         match self {
             Control::Plain => Ok("plain PostgreSQL".to_owned()),
             Control::Patroni | Control::PatroniSync => {
-                let mut ask = Command::new(program()?);
-                ask.arg("--version");
-                Ok(Host::run(ask)?.trim().to_owned())
+                let mut command = Command::new(program()?);
+                command.arg("--version");
+                Ok(Host::run(command)?.trim().to_owned())
             }
         }
     }
 
-    /// Makes the database and starts everything.
+    /// Creates the database and starts all members.
     pub(crate) fn begin(self, cluster: &mut Cluster) -> Result<()> {
         if self == Control::Plain {
             make_database(&cluster.members[0])?;
@@ -76,8 +73,8 @@ impl Control {
             self.lease().as_secs(),
             self == Control::PatroniSync
         );
-        for place in 0..cluster.members.len() {
-            patroni::write_files(cluster, place, &dynamic, OWN)?;
+        for index in 0..cluster.members.len() {
+            patroni::write_files(cluster, index, &dynamic, OWN)?;
         }
         cluster.members.iter().try_for_each(start_etcd)?;
         cluster.members[0].start()?;
@@ -86,7 +83,7 @@ impl Control {
         cluster.wait_healthy(BEGIN_LIMIT).map(drop)
     }
 
-    /// Starts what is a member's daemon here.
+    /// Starts the process that takes the daemon's place on a member.
     pub(crate) fn start_on(self, member: &Member) -> Result<Child> {
         let mut command = match self {
             Control::Plain => {
@@ -108,17 +105,18 @@ impl Control {
     }
 }
 
-/// The newest that was fetched, else the distribution's.
+/// The downloaded Patroni if there is one, otherwise the distribution's.
 fn program() -> Result<PathBuf> {
     let fetched = programs::target_folder().join("postgres/patroni/bin/patroni");
-    // User postgres may not be able to follow a link through a closed folder: take its end.
+    // Resolve symlinks, which may lead through a directory that the user `postgres` cannot access.
     match fetched.canonicalize() {
         Ok(program) => Ok(program),
         Err(_) => patroni::installed().map(Path::to_path_buf),
     }
 }
 
-/// Unless it runs. It is nobody's child here: as on a real host, what looks after it is the first process.
+/// Starts etcd unless it is running. It is detached, so the init process reaps it, as on a real
+/// host.
 fn start_etcd(member: &Member) -> Result<()> {
     let all = member.host.processes();
     if all.iter().any(|(_, name)| name == "etcd") {
@@ -135,7 +133,7 @@ fn make_database(member: &Member) -> Result<()> {
     let mut initdb = member.host.command_as_postgres(&member.bin.join("initdb"));
     initdb.args(["--username=postgres", "--auth=trust", "--data-checksums"]);
     initdb.arg("-D").arg(member.data_dir());
-    Host::run(initdb).context("make the plain server")?;
+    Host::run(initdb).context("initialize the plain server")?;
     let rules = "local all all trust\nhost all all 0.0.0.0/0 trust\n";
     let configuration = format!(
         "listen_addresses = '{}'\nport = {POSTGRES_PORT}\nunix_socket_directories = '{}'\n\

@@ -1,4 +1,4 @@
-//! What processes of a host cost: time on a processor and resident memory.
+//! Measures the CPU time and resident memory of a host's processes.
 
 use std::time::Duration;
 
@@ -6,29 +6,26 @@ use anyhow::{Context, Result};
 
 use crate::host::Host;
 
-/// The two processes of a member that are ours.
+/// The names of a member's Matriarch processes.
 pub const OURS: &[&str] = &["clusterd", "clusterd-guard"];
 
-/// Cost of some processes, added up.
+/// The total resource usage of a set of processes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
-    /// Time on a processor.
+    /// CPU time.
     pub busy: Duration,
-    /// Resident memory, bytes.
+    /// Resident memory, in bytes.
     pub resident: u64,
 }
 
-/// Cost so far of the processes of these names.
-///
-/// # Errors
-/// One has just ended.
+/// The usage so far of the processes with these names. Fails if one exits meanwhile.
 pub fn of_host(host: &Host, names: &[&str]) -> Result<Cost> {
     let mut sum = Cost::default();
     for (pid, name) in host.processes() {
         if names.contains(&name.as_str()) {
-            let cost = of_process(pid).with_context(|| format!("cost of {name}"))?;
-            sum.busy += cost.busy;
-            sum.resident += cost.resident;
+            let usage = of_process(pid).with_context(|| format!("read the resource usage of {name}"))?;
+            sum.busy += usage.busy;
+            sum.resident += usage.resident;
         }
     }
     Ok(sum)
@@ -38,11 +35,11 @@ fn of_process(pid: i32) -> Result<Cost> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields: Vec<&str> = stat
         .rsplit_once(')')
-        .context("a name in brackets")?
+        .context("no process name in /proc/PID/stat")?
         .1
         .split_whitespace()
         .collect();
-    let number = |place: usize| fields.get(place).and_then(|text| text.parse::<u64>().ok());
+    let number = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok());
     // Fields 14 and 15 of proc(5), in ticks of 10 ms; 24 is pages of 4 KiB.
     let ticks = number(11)
         .zip(number(12))

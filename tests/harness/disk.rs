@@ -1,7 +1,6 @@
-//! Disks of members that are not the machine's own: small ones that can be filled, and real ones that can
-//! be made to stand still, to fail, and to lose what was not flushed when the power is cut.
+//! Disk faults: full, frozen or failed disks, and power losses that discard unflushed writes.
 //!
-//! What writes to a disk that stands still cannot be killed; the cleaner lets all disks go on first.
+//! A process that writes to a frozen disk cannot be killed, so the reaper thaws all disks first.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,31 +15,28 @@ use crate::member::{Member, give_to_postgres};
 use crate::native::{Program, compile};
 use crate::wait::wait_until;
 
-/// What fills a volume.
+/// The file that fills a volume.
 const BALLAST: &str = "ballast";
 
-/// What the kernel answers for a file system that was shut down.
+/// The error that a file system returns after it was shut down.
 const EIO: i32 = 5;
-/// A killed process holds its files a moment longer.
+/// A killed process may keep its files open briefly.
 const LET_GO: Duration = Duration::from_secs(10);
 
-/// What a member's volume lies on.
+/// The storage behind a member's volume. Sizes are in megabytes.
 #[derive(Clone, Copy, Debug)]
 pub enum Disk {
-    /// A file system in memory. Unit: megabytes.
+    /// A tmpfs.
     InMemory(u32),
-    /// A file system on a block device. Unit: megabytes.
+    /// A file system on a loop device.
     Block(u32),
-    /// The same, and the daemon's own state lies on it, too: everything the host keeps. Unit: megabytes.
+    /// A file system on a loop device that also holds the daemon's state directory.
     Host(u32),
 }
 
 impl Cluster {
-    /// Cuts the power of all hosts at once: no member sees another fail, and unflushed writes are lost.
-    /// The hosts stay down.
-    ///
-    /// # Errors
-    /// As [`Member::cut_power`].
+    /// Cuts the power of all hosts at once: no member sees another fail, and unflushed writes are
+    /// lost. The hosts stay down.
     pub fn cut_power(&mut self) -> Result<()> {
         self.members
             .iter()
@@ -55,65 +51,50 @@ impl Cluster {
 }
 
 impl Member {
-    /// Fills its volume to the last byte; the file to remove to make room again.
-    ///
-    /// # Errors
-    /// The volume has no limit of its own: see [`crate::Wanted::small_disks`].
+    /// Fills the volume completely and returns the path of the filler file. Requires
+    /// [`crate::ClusterBuilder::small_disks`].
     pub fn fill_disk(&self) -> Result<PathBuf> {
         let volume = self.own_volume()?;
         let ballast = volume.join(BALLAST);
-        let file = fs::File::create(&ballast).context("make a file on the volume")?;
+        let file = fs::File::create(&ballast).context("create a file on the volume")?;
         let block = [0_u8; 4096];
         let mut written = std::io::BufWriter::with_capacity(4096, &file);
         while std::io::Write::write_all(&mut written, &block).is_ok() {}
-        // What did not fit is thrown away with the buffer.
+        // Discard the buffered data that did not fit.
         let _ = written.into_parts();
         Ok(ballast)
     }
 
-    /// Takes away what fills its volume, if anything does.
-    ///
-    /// # Errors
-    /// It could not be removed.
+    /// Removes the filler file, if any.
     pub fn free_disk(&self) -> Result<()> {
         match fs::remove_file(self.volume().join(BALLAST)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(error).context("make room on the volume")
+                Err(error).context("free space on the volume")
             }
             _ => Ok(()),
         }
     }
 
-    /// Nothing is written to its volume any more, and whoever tries waits; reading goes on.
-    ///
-    /// # Errors
-    /// The volume is no block device: see [`crate::Wanted::block_disks`].
+    /// Blocks all writes to the volume; reads continue. Requires
+    /// [`crate::ClusterBuilder::block_disks`].
     pub fn freeze_disk(&self) -> Result<()> {
         self.fsfreeze("--freeze")
     }
 
-    /// Lets everybody write on.
-    ///
-    /// # Errors
-    /// It does not stand still.
+    /// Thaws the volume. Fails if it is not frozen.
     pub fn thaw_disk(&self) -> Result<()> {
         self.fsfreeze("--unfreeze")
     }
 
-    /// The host loses its power: every process is gone at once, and so is whatever its disk was not told to
-    /// flush. Its disk is there again afterwards.
-    ///
-    /// # Errors
-    /// Not everything lies on a disk of its own: see [`crate::Wanted::host_disks`].
+    /// Simulates a power loss: kills every process, discards unflushed writes and remounts the
+    /// disk. Requires [`crate::ClusterBuilder::host_disks`].
     pub fn cut_power(&mut self) -> Result<()> {
         self.fail_disk()?;
         self.mend_disk()
     }
 
-    /// Its disk answers every read and write with an error, for good.
-    ///
-    /// # Errors
-    /// As [`Member::cut_power`].
+    /// Makes all I/O on the disk fail until it is remounted. Requires
+    /// [`crate::ClusterBuilder::host_disks`].
     pub fn fail_disk(&self) -> Result<()> {
         let program = self.folder.join("cut_power");
         if !program.exists() {
@@ -125,23 +106,20 @@ impl Member {
         Host::run(cut).map(drop)
     }
 
-    /// Whether its disk fails.
+    /// Whether the disk has failed.
     pub fn has_failed_disk(&self) -> bool {
-        // What was read before is still there to read.
+        // Probe with a write, because cached data can still be read.
         let written = fs::write(self.host_disk().join("probe"), "");
         written.is_err_and(|error| error.raw_os_error() == Some(EIO))
     }
 
-    /// Starts the host again with a disk that works and holds what was flushed: what ran on it is gone.
-    ///
-    /// # Errors
-    /// It could not be mounted.
+    /// Kills the host's processes and remounts its disk, which keeps only the flushed data.
     pub fn mend_disk(&mut self) -> Result<()> {
         self.kill_host()?;
-        for place in [self.state_dir(), self.volume(), self.host_disk()] {
-            wait_until("a disk is let go", LET_GO, || {
+        for mount_point in [self.state_dir(), self.volume(), self.host_disk()] {
+            wait_until("the disk to be unmounted", LET_GO, || {
                 let mut unmount = Command::new("umount");
-                unmount.arg(&place);
+                unmount.arg(&mount_point);
                 Host::run(unmount).map_err(|error| format!("{error:#}"))
             })?;
         }
@@ -149,17 +127,17 @@ impl Member {
         self.bind_folders()
     }
 
-    /// Where the disk of a whole host is mounted.
+    /// The mount point of the host's disk.
     fn host_disk(&self) -> PathBuf {
         self.folder.join("host-disk")
     }
 
-    /// State and volume are folders of the host's disk.
+    /// Bind-mounts the state directory and the volume from the host's disk.
     fn bind_folders(&self) -> Result<()> {
-        for (name, place) in [("state", self.state_dir()), ("volume", self.volume())] {
+        for (name, mount_point) in [("state", self.state_dir()), ("volume", self.volume())] {
             let mut bind = Command::new("mount");
             bind.arg("--bind");
-            bind.arg(self.host_disk().join(name)).arg(place);
+            bind.arg(self.host_disk().join(name)).arg(mount_point);
             Host::run(bind)?;
         }
         Ok(())
@@ -167,7 +145,7 @@ impl Member {
 
     fn mount_host_disk(&self, megabytes: u32) -> Result<()> {
         let disk = self.host_disk();
-        fs::create_dir(&disk).context("make the place of a host's disk")?;
+        fs::create_dir(&disk).context("create the mount point of the host's disk")?;
         make_disk(&self.folder.join("disk"), megabytes)?;
         mount_file(&self.folder.join("disk"), &disk)?;
         for name in ["state", "volume"] {
@@ -180,13 +158,13 @@ impl Member {
         self.bind_folders()
     }
 
-    fn fsfreeze(&self, what: &str) -> Result<()> {
+    fn fsfreeze(&self, flag: &str) -> Result<()> {
         let mut fsfreeze = Command::new("fsfreeze");
-        fsfreeze.arg(what).arg(self.own_volume()?);
+        fsfreeze.arg(flag).arg(self.own_volume()?);
         Host::run(fsfreeze).map(drop)
     }
 
-    /// The volume, if it is not the machine's own disk.
+    /// The volume's path. Fails unless it is a separate mount.
     fn own_volume(&self) -> Result<PathBuf> {
         let mounts = fs::read_to_string("/proc/mounts").context("read mounts")?;
         let volume = self.volume();
@@ -196,20 +174,14 @@ impl Member {
         Ok(volume)
     }
 
-    /// Puts a file system of limited size where its snapshots lie.
-    ///
-    /// # Errors
-    /// Not root.
+    /// Mounts a file system of limited size on the snapshot directory.
     pub fn limit_snapshots(&self, megabytes: u32) -> Result<()> {
-        let place = self.state_dir().join("snapshots");
-        fs::create_dir_all(&place).context("make the folder of snapshots")?;
-        mount_tmpfs(&place, megabytes)
+        let mount_point = self.state_dir().join("snapshots");
+        fs::create_dir_all(&mount_point).context("create the snapshot directory")?;
+        mount_tmpfs(&mount_point, megabytes)
     }
 
-    /// Puts a file system of its own under the volume.
-    ///
-    /// # Errors
-    /// Not root, or no loop device.
+    /// Mounts a separate file system on the volume.
     pub(crate) fn mount_disk(&self, disk: Disk) -> Result<()> {
         match disk {
             Disk::InMemory(megabytes) => mount_tmpfs(&self.volume(), megabytes),
@@ -224,8 +196,8 @@ impl Member {
     }
 }
 
-/// It belongs to user postgres.
-fn mount_tmpfs(place: &Path, megabytes: u32) -> Result<()> {
+/// Mounts a tmpfs owned by `postgres`.
+fn mount_tmpfs(mount_point: &Path, megabytes: u32) -> Result<()> {
     let mut mount = Command::new("mount");
     mount.args([
         "-t",
@@ -234,25 +206,26 @@ fn mount_tmpfs(place: &Path, megabytes: u32) -> Result<()> {
         &format!("size={megabytes}m,mode=0755"),
         "matriarch-test",
     ]);
-    mount.arg(place);
+    mount.arg(mount_point);
     Host::run(mount)?;
-    give_to_postgres(place)
+    give_to_postgres(mount_point)
 }
 
-/// A file that is a disk.
+/// Creates an ext4 disk image.
 pub(crate) fn make_disk(file: &Path, megabytes: u32) -> Result<()> {
-    let disk = fs::File::create_new(file).context("make the file of a disk")?;
+    let disk = fs::File::create_new(file).context("create the disk image")?;
     disk.set_len(u64::from(megabytes) << 20)
-        .context("make the file of a disk as large as the disk")?;
+        .context("resize the disk image")?;
     let mut format = Command::new("mkfs.ext4");
     format.arg("-q").arg(file);
     Host::run(format).map(drop)
 }
 
-/// The device goes away with the mount; what is deleted on it takes no room.
-pub(crate) fn mount_file(file: &Path, place: &Path) -> Result<()> {
+/// Mounts a disk image. The loop device is released on unmount, and deleted files free space in the
+/// image.
+pub(crate) fn mount_file(file: &Path, mount_point: &Path) -> Result<()> {
     let mut mount = Command::new("mount");
     mount.args(["-o", "loop,noatime,discard"]);
-    mount.arg(file).arg(place);
+    mount.arg(file).arg(mount_point);
     Host::run(mount).map(drop)
 }

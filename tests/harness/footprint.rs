@@ -1,4 +1,4 @@
-//! What our daemons hold: memory, descriptors, disk. One that holds more and more is found out in a long run.
+//! The memory, file descriptors and disk space that a daemon uses, to detect leaks in long runs.
 
 use std::fmt;
 use std::fs;
@@ -7,19 +7,19 @@ use std::path::Path;
 use crate::cost;
 use crate::member::Member;
 
-/// What a daemon holds at one moment, or the most of several.
+/// One sample of a daemon's resource usage, or the maximum of several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
-    /// Resident memory of daemon and guard. Unit: bytes.
+    /// Resident memory of the daemon and the guard, in bytes.
     pub memory: u64,
-    /// Open descriptors of both.
+    /// Open file descriptors of the daemon and the guard.
     pub descriptors: u64,
-    /// Files of its own, its log left out. Unit: bytes.
+    /// Size of the state directory without PostgreSQL's log, in bytes.
     pub disk: u64,
 }
 
 impl Footprint {
-    /// Of a member's daemon and guard; none while one of them ends.
+    /// Samples a member. Returns `None` if one of its processes exits meanwhile.
     pub fn of(member: &Member) -> Option<Self> {
         let ours = member.host.processes().into_iter();
         let ours = ours.filter(|(_, name)| cost::OURS.contains(&name.as_str()));
@@ -32,7 +32,7 @@ impl Footprint {
         })
     }
 
-    /// The larger of each.
+    /// The maximum of each field.
     pub fn max(self, other: Self) -> Self {
         Self {
             memory: self.memory.max(other.memory),
@@ -41,9 +41,9 @@ impl Footprint {
         }
     }
 
-    /// Whether everything is within the bounds.
-    pub fn is_within(self, most: Self) -> bool {
-        self.max(most) == most
+    /// Whether no field exceeds its limit.
+    pub fn is_within(self, limits: Self) -> bool {
+        self.max(limits) == limits
     }
 }
 
@@ -59,13 +59,13 @@ impl fmt::Display for Footprint {
     }
 }
 
-/// Bytes of all files below; PostgreSQL's own log does not count.
+/// The total size of the files in a directory tree, without PostgreSQL's log.
 fn size_of(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let size = |entry: fs::DirEntry| match entry.file_type() {
         Ok(kind) if kind.is_dir() && entry.file_name() != "postgres" => size_of(&entry.path()),
-        // One that is gone by now takes no room.
-        Ok(kind) if kind.is_file() => entry.metadata().map_or(0, |it| it.len()),
+        // The file may have been removed meanwhile.
+        Ok(kind) if kind.is_file() => entry.metadata().map_or(0, |metadata| metadata.len()),
         _ => 0,
     };
     entries.map(size).sum()

@@ -1,5 +1,5 @@
-//! A pretended host: one network namespace and one control group. Killing it kills every process on
-//! it at once; freezing it stops them all, as a hypervisor would.
+//! A simulated host: a network namespace and a cgroup. All its processes can be killed at once, or
+//! frozen as by a hypervisor.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,23 +11,23 @@ use anyhow::{Context, Result, bail};
 use crate::orphans;
 use crate::wait::wait_until;
 
-/// A place to run programs in.
+/// A simulated host.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// Its name, for messages.
+    /// The name used in messages.
     pub name: String,
-    /// Its address.
+    /// The IP address.
     pub address: String,
-    /// Its network namespace; none on loopback addresses.
+    /// The network namespace; `None` with loopback addresses.
     pub namespace: Option<String>,
-    /// Path of its mount namespace, if it has its own.
+    /// The path of the mount namespace, if the host has its own.
     pub mounts: Option<String>,
-    /// Its control group.
+    /// The path of the cgroup.
     pub group: PathBuf,
 }
 
 impl Host {
-    /// A command that will run on this host, as root.
+    /// A command that runs on this host as root.
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("sh");
         command
@@ -44,7 +44,7 @@ impl Host {
         command
     }
 
-    /// A command that will run on this host, as user postgres.
+    /// A command that runs on this host as `postgres`.
     pub fn command_as_postgres(&self, program: &Path) -> Command {
         let mut command = self.command(Path::new("setpriv"));
         command
@@ -59,37 +59,32 @@ impl Host {
         command
     }
 
-    /// Runs to its end; fails with what it said when it fails.
-    ///
-    /// # Errors
-    /// It ended badly.
+    /// Runs a command and returns its stdout. On failure, the error contains stdout and stderr.
     pub fn run(mut command: Command) -> Result<String> {
-        let answer = orphans::output(command.stdin(Stdio::null())).context("start a program")?;
-        let said = String::from_utf8_lossy(&answer.stdout).into_owned();
-        if !answer.status.success() {
-            let talk = String::from_utf8_lossy(&answer.stderr);
-            // Without its environment, which may hold a token; without the way into the host.
-            let words: Vec<_> = command
+        let output = orphans::output(command.stdin(Stdio::null())).context("start a command")?;
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            // Omit the environment, which may contain a token, and the wrapper that enters the
+            // host.
+            let arguments: Vec<_> = command
                 .get_args()
-                .map(|word| word.to_string_lossy())
+                .map(|argument| argument.to_string_lossy())
                 .collect();
-            let from = words
+            let from = arguments
                 .iter()
-                .position(|word| word == "--")
-                .map_or(0, |place| place + 1);
+                .position(|argument| argument == "--")
+                .map_or(0, |index| index + 1);
             bail!(
-                "`{}` ended with {}: {said}{talk}",
-                words[from..].join(" "),
-                answer.status
+                "`{}` ended with {}: {stdout}{stderr}",
+                arguments[from..].join(" "),
+                output.status
             );
         }
-        Ok(said)
+        Ok(stdout)
     }
 
-    /// SIGKILL to every process of the host, in one step.
-    ///
-    /// # Errors
-    /// Processes are left after ten seconds.
+    /// Kills all processes of the host atomically, and waits up to ten seconds for them to exit.
     pub fn kill_all(&self) -> Result<()> {
         self.write("cgroup.kill", "1")?;
         wait_until(
@@ -102,10 +97,7 @@ impl Host {
         )
     }
 
-    /// Stops every process of the host; returns once all are stopped.
-    ///
-    /// # Errors
-    /// Not all stopped within ten seconds.
+    /// Freezes all processes of the host, and waits up to ten seconds for that to complete.
     pub fn freeze(&self) -> Result<()> {
         self.write("cgroup.freeze", "1")?;
         wait_until(
@@ -123,15 +115,12 @@ impl Host {
         )
     }
 
-    /// Lets them go on.
-    ///
-    /// # Errors
-    /// The control group is gone.
+    /// Resumes the frozen processes.
     pub fn thaw(&self) -> Result<()> {
         self.write("cgroup.freeze", "0")
     }
 
-    /// All processes on this host: pid and name.
+    /// The PID and name of every process on this host.
     pub fn processes(&self) -> Vec<(i32, String)> {
         let mut found = Vec::new();
         collect(&self.group, &mut found);
@@ -162,10 +151,7 @@ fn collect(group: &Path, found: &mut Vec<(i32, String)>) {
     }
 }
 
-/// A file to which a program's output is added.
-///
-/// # Errors
-/// The folder is not there.
+/// Opens a log file for appending.
 pub fn log_file(path: &Path) -> Result<File> {
     File::options()
         .create(true)

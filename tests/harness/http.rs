@@ -1,4 +1,4 @@
-//! The smallest HTTP client that can ask a member, with a time limit for the whole exchange.
+//! A minimal HTTP client, with a timeout for the whole exchange.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,56 +10,47 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// 200, 503 …
+    /// The status code.
     pub status: u16,
-    /// The lines before the body.
+    /// The status line and headers.
     pub head: String,
-    /// The whole body.
+    /// The body.
     pub body: String,
 }
 
 impl Answer {
-    /// The body as JSON; null when it is none.
+    /// The body as JSON, or null if it is not valid JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or(Value::Null)
     }
 }
 
-/// `GET`.
-///
-/// # Errors
-/// Nobody answered in time.
-pub async fn get(address: &str, path: &str, limit: Duration) -> Result<Answer> {
-    request("GET", address, path, limit).await
+/// Sends a GET request.
+pub async fn get(address: &str, path: &str, timeout: Duration) -> Result<Answer> {
+    request("GET", address, path, timeout).await
 }
 
-/// Any method without a body.
-///
-/// # Errors
-/// Nobody answered in time.
-pub async fn request(method: &str, address: &str, path: &str, limit: Duration) -> Result<Answer> {
-    send(method, address, path, "", limit).await
+/// Sends a request without a body.
+pub async fn request(method: &str, address: &str, path: &str, timeout: Duration) -> Result<Answer> {
+    send(method, address, path, "", timeout).await
 }
 
-/// Any method, with whatever follows the first lines: more of them, an empty one, a body.
-///
-/// # Errors
-/// Nobody answered in time.
+/// Sends a request. `rest` is empty, or holds additional headers, the blank line and the body.
 pub async fn send(
     method: &str,
     address: &str,
     path: &str,
     rest: &str,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<Answer> {
     let endpoint = Endpoint {
         address: address.to_owned(),
         tls: None,
     };
-    endpoint.send(method, path, rest, limit).await
+    endpoint.send(method, path, rest, timeout).await
 }
 
 /// An HTTP or HTTPS server.
@@ -77,12 +68,12 @@ impl Endpoint {
         method: &str,
         path: &str,
         rest: &str,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Answer> {
         let Self { address, tls } = self;
         let rest = if rest.is_empty() { "\r\n" } else { rest };
         let text = format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n{rest}");
-        let answer = async {
+        let response = async {
             let stream = TcpStream::connect(address).await.context("connect")?;
             let Some((config, name)) = tls else {
                 return exchange(stream, &text).await;
@@ -91,9 +82,9 @@ impl Endpoint {
             let handshake = TlsConnector::from(config).connect(name.try_into()?, stream);
             exchange(handshake.await.context("TLS handshake")?, &text).await
         };
-        tokio::time::timeout(limit, Box::pin(answer))
+        tokio::time::timeout(timeout, Box::pin(response))
             .await
-            .context("no answer in time")?
+            .context("HTTP request timed out")?
     }
 }
 
@@ -103,9 +94,9 @@ async fn exchange(
 ) -> Result<Answer> {
     stream.write_all(request.as_bytes()).await.context("send")?;
     stream.flush().await.context("send")?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.context("receive")?;
-    parse(&String::from_utf8_lossy(&answer))
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.context("receive")?;
+    parse(&String::from_utf8_lossy(&response))
 }
 
 fn parse(text: &str) -> Result<Answer> {
@@ -116,7 +107,7 @@ fn parse(text: &str) -> Result<Answer> {
         .unwrap_or_default();
     let status = status
         .parse()
-        .with_context(|| format!("no HTTP answer: {text:?}"))?;
+        .with_context(|| format!("invalid HTTP response: {text:?}"))?;
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((text, ""));
     Ok(Answer {
         status,

@@ -1,44 +1,46 @@
-//! Huge pages for the servers of a benchmark, reserved as hosts of databases have them. PostgreSQL takes them by itself
-//! (`huge_pages = try`). Without them every process that ends clears up its own table of the shared memory's small pages.
+//! Reserves huge pages for a benchmark, as is usual on database hosts.
+//!
+//! PostgreSQL uses them automatically (`huge_pages = try`). Without them, every exiting backend has
+//! to free a large page table for the shared memory.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 const RESERVED: &str = "/proc/sys/vm/nr_hugepages";
 
-/// What a server of the tests needs: 128 MiB of buffers and the rest of its shared memory, in pages of 2 MiB.
+/// 2 MiB pages per server: 128 MiB of buffers plus the rest of its shared memory.
 const OF_A_SERVER: u64 = 75;
 
-/// Reserved until dropped, or until this process is killed; then the machine has as many as before.
+/// A reservation that is undone when this value is dropped or the process is killed.
 #[derive(Debug)]
 pub struct HugePages {
-    /// Gives them back when the pipe to it closes.
+    /// Restores the previous reservation when its stdin closes.
     keeper: Child,
 }
 
 impl HugePages {
-    /// For so many servers at once, beside what others may use. None: the machine has no memory in one piece, or no such
-    /// pages.
+    /// Reserves additional pages for `servers` servers. Returns `None` if huge pages are
+    /// unsupported or memory is too fragmented.
     pub fn reserve(servers: u64) -> Option<HugePages> {
         let read =
             || -> Option<u64> { std::fs::read_to_string(RESERVED).ok()?.trim().parse().ok() };
         let before = read()?;
-        let wanted = before + servers * OF_A_SERVER;
-        let give_back = format!("cat >/dev/null; echo {before} >{RESERVED}");
-        let mut keeper = Command::new("sh");
-        // A group of its own: Ctrl-C at the terminal must not reach it.
-        keeper.args(["-c", &give_back]).process_group(0);
-        let keeper = keeper.stdin(Stdio::piped()).spawn().ok()?;
-        let reserved = HugePages { keeper };
-        std::fs::write(RESERVED, wanted.to_string()).ok()?;
-        (read() >= Some(wanted)).then_some(reserved)
+        let required = before + servers * OF_A_SERVER;
+        let script = format!("cat >/dev/null; echo {before} >{RESERVED}");
+        let mut restorer = Command::new("sh");
+        // A separate process group keeps Ctrl-C from reaching it.
+        restorer.args(["-c", &script]).process_group(0);
+        let restorer = restorer.stdin(Stdio::piped()).spawn().ok()?;
+        let reserved = HugePages { keeper: restorer };
+        std::fs::write(RESERVED, required.to_string()).ok()?;
+        (read() >= Some(required)).then_some(reserved)
     }
 }
 
 impl Drop for HugePages {
     fn drop(&mut self) {
         drop(self.keeper.stdin.take());
-        // One that cannot be waited for has ended already.
+        // An error means that it has already exited.
         let _ = self.keeper.wait();
     }
 }

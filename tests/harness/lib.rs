@@ -1,8 +1,9 @@
-//! The vocabulary of whole-cluster tests: [`Cluster`], [`Member`], [`Writers`].
+//! The harness for whole-cluster tests. Start with [`ClusterBuilder`], [`Cluster`], [`Member`] and
+//! [`Writers`].
 //!
-//! Members are the built programs, run as real processes on pretended hosts (a network namespace and
-//! a control group each); nothing of the daemon is linked in. Needs root. Everything a test made is
-//! gone after it, also when it was killed.
+//! Members are the built binaries, run as real processes on simulated hosts (a network namespace
+//! and a cgroup each); no daemon code is linked in. Requires root. Everything a test creates is
+//! removed afterwards, even if the test is killed.
 
 pub mod benchmarks;
 pub mod booted;

@@ -1,23 +1,23 @@
-//! What the members said: ERROR lines nobody announced, and keeping everything when a test fails.
+//! Finds unexpected errors in the members' logs, and keeps the logs of failed tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::programs::target_folder;
 
-/// Lines of a daemon's log at level ERROR that contain none of the announced texts.
-pub fn unexpected_errors(log: &Path, announced: &[String]) -> Vec<String> {
+/// The ERROR and panic lines of a daemon's log that contain none of the `expected` texts.
+pub fn unexpected_errors(log: &Path, expected: &[String]) -> Vec<String> {
     let text = fs::read(log).unwrap_or_default();
     String::from_utf8_lossy(&text)
         .lines()
         .filter(|line| line.contains(" ERROR ") || line.contains("panicked at"))
         .filter(|line| !line.contains(" ERROR openraft"))
-        .filter(|line| !announced.iter().any(|text| line.contains(text.as_str())))
+        .filter(|line| !expected.iter().any(|text| line.contains(text.as_str())))
         .map(str::to_owned)
         .collect()
 }
 
-/// The end of a log, for a message.
+/// The last lines of a log.
 pub fn tail(log: &Path, lines: usize) -> String {
     let text = fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
@@ -25,10 +25,11 @@ pub fn tail(log: &Path, lines: usize) -> String {
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Copies logs and configurations (no data) to a folder that stays; returns it.
+/// Copies logs and configuration files, but no data, to a permanent directory, and returns its
+/// path.
 pub fn keep(folder: &Path, name: &str) -> PathBuf {
     let kept = target_folder().join("test-logs").join(name);
-    // The test has failed already: what cannot be copied is left out.
+    // Best effort, because the test has already failed.
     let _ = fs::remove_dir_all(&kept);
     let _ = fs::create_dir_all(&kept);
     copy_texts(folder, &kept, 0);
@@ -48,7 +49,7 @@ fn copy_texts(from: &Path, to: &Path, depth: usize) {
                 let below = to.join(name.as_ref());
                 if fs::create_dir_all(&below).is_ok() {
                     copy_texts(&path, &below, depth + 1);
-                    // Only succeeds when nothing was copied into it, which is when it should.
+                    // Removes the directory only if it is empty.
                     let _ = fs::remove_dir(&below);
                 }
             }

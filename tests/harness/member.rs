@@ -1,6 +1,6 @@
-//! One member: its host, its folders, its daemon; and every way to break it.
+//! A cluster member: its host, directories and daemon, and the process faults that tests inject.
 //!
-//! A fault that is refused is an error: a test that broke nothing would show nothing.
+//! A fault that cannot be injected is an error, so that a test cannot pass without its fault.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,27 +27,27 @@ const BOOT_LIMIT: Duration = Duration::from_secs(60);
 /// PostgreSQL's port.
 pub const POSTGRES_PORT: u16 = 5432;
 
-/// A member and what it runs on.
+/// A member of a test cluster.
 #[derive(Debug)]
 pub struct Member {
-    /// Its name.
+    /// The member name.
     pub name: String,
-    /// Where it runs.
+    /// The host that it runs on.
     pub host: Host,
-    /// Its folder: configuration, logs, `state`, `data`.
+    /// The directory with its configuration, logs, state and volume.
     pub folder: PathBuf,
-    /// PostgreSQL's programs.
+    /// The directory of the PostgreSQL binaries.
     pub bin: PathBuf,
-    /// Votes, has no PostgreSQL.
+    /// Whether it is a witness, which votes but runs no PostgreSQL.
     pub is_witness: bool,
-    /// Its service manager; without one the daemon is started by the test itself.
+    /// Its systemd container; without one, the test starts the daemon directly.
     pub booted: Option<Booted>,
-    /// What runs here instead of our daemon.
+    /// The baseline that runs instead of the daemon.
     pub control: Option<Control>,
-    /// The words its daemon is started with, before its own: a program that runs it elsewhere.
+    /// A command prefix for starting the daemon, such as `env`.
     pub through: Vec<String>,
     pub(crate) program: PathBuf,
-    /// The daemon, or the container.
+    /// The process of the daemon or the container.
     pub(crate) daemon: Option<Child>,
 }
 
@@ -57,7 +57,7 @@ impl Member {
         self.folder.join("clusterd.toml")
     }
 
-    /// The volume that data lies on; a clone is made beside the data directory, on the same volume.
+    /// The volume that holds the data directory and, next to it, any clone in progress.
     pub fn volume(&self) -> PathBuf {
         self.folder.join("volume")
     }
@@ -67,47 +67,41 @@ impl Member {
         self.volume().join("data")
     }
 
-    /// The daemon's own durable state.
+    /// The daemon's state directory.
     pub fn state_dir(&self) -> PathBuf {
         self.folder.join("state")
     }
 
-    /// What the daemon wrote to its standard output and error.
+    /// The file with the daemon's stdout and stderr.
     pub fn log(&self) -> PathBuf {
         self.folder.join("clusterd.log")
     }
 
-    /// `address:port` of its HTTP.
+    /// The `address:port` of the HTTP API.
     pub fn http(&self) -> String {
         format!("{}:{HTTP_PORT}", self.host.address)
     }
 
-    /// `address:port` of its gRPC.
+    /// The `address:port` of the gRPC API.
     pub fn grpc(&self) -> String {
         format!("{}:{GRPC_PORT}", self.host.address)
     }
 
-    /// Starts the daemon; on a host with a service manager, boots that.
-    ///
-    /// # Errors
-    /// It runs already, or could not be started.
+    /// Starts the daemon, or boots the member's container. Fails if it is already running.
     pub fn start(&mut self) -> Result<()> {
         self.start_with(&[])
     }
 
-    /// Starts the daemon with more arguments.
-    ///
-    /// # Errors
-    /// It runs already, or could not be started.
+    /// Like [`Self::start`], with additional arguments.
     pub fn start_with(&mut self, arguments: &[&str]) -> Result<()> {
         if self.is_running() {
-            bail!("{} runs already", self.name);
+            bail!("{} is already running", self.name);
         }
         if let Some(booted) = self.booted.clone() {
             return self.boot(&booted);
         }
-        if let Some(control) = self.control {
-            self.daemon = Some(control.start_on(self)?);
+        if let Some(baseline) = self.control {
+            self.daemon = Some(baseline.start_on(self)?);
             return Ok(());
         }
         let output = log_file(&self.log())?;
@@ -129,20 +123,17 @@ impl Member {
         Ok(())
     }
 
-    /// Runs the daemon's program to its end; whether it ended well, and what it printed.
-    ///
-    /// # Errors
-    /// It could not be started.
+    /// Runs `clusterd` to completion. Returns whether it succeeded, and its output.
     pub fn run_daemon(&self, arguments: &[&str]) -> Result<(bool, String)> {
         let mut command = self.host.command(&self.program);
         command
             .arg("--config")
             .arg(self.config_file())
             .args(arguments);
-        let answer = command.stdin(Stdio::null()).output().context("start it")?;
-        let said = [answer.stdout, answer.stderr].concat();
-        let said = String::from_utf8_lossy(&said).into_owned();
-        Ok((answer.status.success(), said))
+        let output = command.stdin(Stdio::null()).output().context("start clusterd")?;
+        let text = [output.stdout, output.stderr].concat();
+        let text = String::from_utf8_lossy(&text).into_owned();
+        Ok((output.status.success(), text))
     }
 
     fn boot(&mut self, booted: &Booted) -> Result<()> {
@@ -156,34 +147,31 @@ impl Member {
             .stderr(output);
         let child = command.spawn().context("start systemd-nspawn")?;
         self.daemon = Some(child);
-        let booted = wait_until("a booted systemd", BOOT_LIMIT, || match booted.is_up() {
+        let booted = wait_until("systemd to boot", BOOT_LIMIT, || match booted.is_up() {
             Ok(()) => Ok(Ok(())),
-            Err(_) if !self.is_running() => Ok(Err(anyhow::anyhow!("systemd-nspawn ended"))),
-            Err(seen) => Err(seen),
+            Err(_) if !self.is_running() => Ok(Err(anyhow::anyhow!("systemd-nspawn exited"))),
+            Err(state) => Err(state),
         });
         booted.and_then(|booted| booted).with_context(|| {
             format!(
-                "systemd could not be booted in a container here: it takes root, the right to mount, and \
-                 cgroup v2. Its console said: {}",
+                "could not boot systemd in a container (requires root, permission to mount, \
+                 and cgroup v2); console output: {}",
                 fs::read_to_string(&console).unwrap_or_default().trim()
             )
         })
     }
 
-    /// Shuts the host down in order, as `systemctl poweroff` does; waits for its end.
-    ///
-    /// # Errors
-    /// It has no service manager, or did not end in time.
+    /// Shuts the container down with `systemctl poweroff` and waits for it to exit.
     pub fn power_off(&mut self, limit: Duration) -> Result<()> {
-        let booted = self.booted.as_ref().context("no service manager")?;
+        let booted = self.booted.as_ref().context("the member does not run under systemd")?;
         booted.run(&["systemctl", "--no-block", "poweroff"])?;
         self.wait_for_end(limit).map(drop)
     }
 
-    /// Copies what a service manager keeps of the daemon's log to where the daemon's log is otherwise.
+    /// Copies the container's journal, if any, to [`Self::log`].
     pub(crate) fn collect_log(&self) {
         if let Some(booted) = &self.booted {
-            // What cannot be read leaves the log empty, and its reason in it.
+            // If the journal cannot be read, write the error instead.
             let text = booted
                 .journal()
                 .unwrap_or_else(|error| format!("{error:#}"));
@@ -191,7 +179,7 @@ impl Member {
         }
     }
 
-    /// Whether the daemon, or the container, lives.
+    /// Whether the daemon or the container is running.
     pub fn is_running(&mut self) -> bool {
         match &mut self.daemon {
             Some(child) => child.try_wait().is_ok_and(|ended| ended.is_none()),
@@ -199,10 +187,7 @@ impl Member {
         }
     }
 
-    /// Pid of the daemon.
-    ///
-    /// # Errors
-    /// It does not run.
+    /// The PID of the daemon.
     pub fn daemon_pid(&self) -> Result<i32> {
         if self.booted.is_some() {
             return self.pid_of("clusterd");
@@ -214,26 +199,20 @@ impl Member {
         i32::try_from(child.id()).context("pid")
     }
 
-    /// Pid of the guard.
-    ///
-    /// # Errors
-    /// There is none.
+    /// The PID of the guard.
     pub fn guard_pid(&self) -> Result<i32> {
         self.pid_of("clusterd-guard")
     }
 
-    fn pid_of(&self, wanted: &str) -> Result<i32> {
+    fn pid_of(&self, process_name: &str) -> Result<i32> {
         let all = self.host.processes();
-        let found = all.iter().find(|(_, name)| name == wanted);
+        let found = all.iter().find(|(_, name)| name == process_name);
         found
             .map(|(pid, _)| *pid)
-            .with_context(|| format!("{} has no {wanted}: {all:?}", self.name))
+            .with_context(|| format!("{} has no {process_name}: {all:?}", self.name))
     }
 
-    /// Pid of the postmaster, if one lives.
-    ///
-    /// # Errors
-    /// There is none.
+    /// The PID of the postmaster. Fails if it is not running.
     pub fn postmaster_pid(&self) -> Result<i32> {
         let file = self.data_dir().join("postmaster.pid");
         let text = fs::read_to_string(&file).context("read postmaster.pid")?;
@@ -243,14 +222,14 @@ impl Member {
             .unwrap_or_default()
             .trim()
             .parse()
-            .context("a pid")?;
+            .context("invalid PID in postmaster.pid")?;
         if !self.host.processes().iter().any(|(other, _)| *other == pid) {
-            bail!("postmaster {pid} of {} is gone", self.name);
+            bail!("postmaster {pid} of {} is not running", self.name);
         }
         Ok(pid)
     }
 
-    /// Every process of PostgreSQL with its title, as it was when it was looked at.
+    /// The PID and title of every PostgreSQL process.
     pub fn postgres_processes(&self) -> Vec<(i32, String)> {
         let all = self.host.processes().into_iter();
         let servers = all.filter(|(_, name)| name == "postgres");
@@ -262,32 +241,27 @@ impl Member {
         titled.collect()
     }
 
-    /// Pid of the one process of PostgreSQL whose title has this word: `walreceiver`, `startup`,
-    /// `checkpointer`.
-    ///
-    /// # Errors
-    /// There is none, or several.
-    pub fn postgres_process(&self, word: &str) -> Result<i32> {
+    /// The PID of the PostgreSQL process of a type such as `walreceiver`, `startup` or
+    /// `checkpointer`. Fails unless there is exactly one.
+    pub fn postgres_process(&self, process_type: &str) -> Result<i32> {
         let all = self.postgres_processes();
-        // `postgres: m2: startup recovering …`; a session that logs in ends in "startup".
-        let is_it = |title: &str| title.split_whitespace().nth(2) == Some(word);
+        // Match by position (`postgres: m2: startup recovering …`), because the title of a
+        // connecting backend also ends in "startup".
+        let has_type = |title: &str| title.split_whitespace().nth(2) == Some(process_type);
         let found: Vec<i32> = all
             .iter()
-            .filter(|(_, title)| is_it(title))
+            .filter(|(_, title)| has_type(title))
             .map(|(pid, _)| *pid)
             .collect();
         match found[..] {
             [pid] => Ok(pid),
-            _ => bail!("no single {word} on {}: {all:?}", self.name),
+            _ => bail!("expected exactly one {process_type} process on {}: {all:?}", self.name),
         }
     }
 
-    /// SIGSTOP to every process of PostgreSQL; daemon and guard go on.
-    ///
-    /// # Errors
-    /// There is none, or one goes on.
+    /// Sends SIGSTOP to every PostgreSQL process, but not to the daemon or the guard.
     pub fn stop_postgres(&self) -> Result<()> {
-        let what = format!("{}: every process of PostgreSQL stands still", self.name);
+        let what = format!("{}: all PostgreSQL processes stopped", self.name);
         wait_until(&what, Duration::from_secs(5), || {
             let all = self.postgres_processes();
             let running: Vec<_> = all.iter().filter(|(pid, _)| !is_stopped(*pid)).collect();
@@ -295,43 +269,38 @@ impl Member {
                 return Ok(());
             }
             for (pid, _) in &running {
-                // One that has just ended needs no stop.
+                // The process may have exited meanwhile.
                 let _ = signal(*pid, Signal::SIGSTOP);
             }
             Err(format!("{running:?} of {all:?}"))
         })
     }
 
-    /// SIGCONT to every process of PostgreSQL.
+    /// Sends SIGCONT to every PostgreSQL process.
     pub fn continue_postgres(&self) {
         for (pid, _) in self.postgres_processes() {
-            // One that was killed meanwhile needs none.
+            // The process may have been killed meanwhile.
             let _ = signal(pid, Signal::SIGCONT);
         }
     }
 
-    /// SIGKILL to the daemon alone; PostgreSQL and guard stay.
-    ///
-    /// # Errors
-    /// It does not run.
+    /// Sends SIGKILL to the daemon only. PostgreSQL and the guard keep running.
     pub fn kill_daemon(&mut self) -> Result<()> {
         signal(self.daemon_pid()?, Signal::SIGKILL)?;
         self.reap_daemon()
     }
 
-    /// SIGTERM to the daemon, as a package upgrade does; waits for its end.
-    ///
-    /// # Errors
-    /// It does not run, or does not end in ten seconds.
+    /// Sends SIGTERM to the daemon, as a package upgrade does, and waits up to ten seconds for it
+    /// to exit.
     pub fn terminate_daemon(&mut self) -> Result<()> {
         signal(self.daemon_pid()?, Signal::SIGTERM)?;
         let name = self.name.clone();
         wait_until(
-            &format!("{name}: daemon ended"),
+            &format!("{name}: daemon exited"),
             Duration::from_secs(10),
             || {
                 if self.is_running() {
-                    Err("it runs".to_owned())
+                    Err("still running".to_owned())
                 } else {
                     Ok(())
                 }
@@ -340,27 +309,21 @@ impl Member {
         self.reap_daemon()
     }
 
-    /// Installs the programs that were built with this test, and restarts the daemon; the guard goes on.
-    ///
-    /// # Errors
-    /// It does not run, or does not end in ten seconds.
+    /// Restarts the daemon with the binary built with this test. The guard keeps running.
     pub fn upgrade(&mut self) -> Result<()> {
         self.program = programs::ours("clusterd")?;
         self.terminate_daemon()?;
         self.start()
     }
 
-    /// Waits for a daemon that ends by itself; its exit code.
-    ///
-    /// # Errors
-    /// It did not end in time.
+    /// Waits for the daemon to exit by itself, and returns its exit code.
     pub fn wait_for_end(&mut self, limit: Duration) -> Result<i32> {
         let name = self.name.clone();
         let child = self.daemon.as_mut().context("no daemon")?;
-        let status = wait_until(&format!("{name}: daemon ends"), limit, || {
+        let status = wait_until(&format!("{name}: daemon exited"), limit, || {
             match child.try_wait() {
                 Ok(Some(status)) => Ok(status),
-                Ok(None) => Err("it runs".to_owned()),
+                Ok(None) => Err("still running".to_owned()),
                 Err(error) => Err(error.to_string()),
             }
         })?;
@@ -368,52 +331,34 @@ impl Member {
         Ok(status.code().unwrap_or(-1))
     }
 
-    /// SIGKILL to the guard.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Sends SIGKILL to the guard.
     pub fn kill_guard(&self) -> Result<()> {
         signal(self.guard_pid()?, Signal::SIGKILL)
     }
 
-    /// Plays the service manager: waits until the daemon ended by itself, and starts it again. A daemon
-    /// that finds its guard gone kills PostgreSQL and ends, because only a new start makes a new guard.
-    ///
-    /// # Errors
-    /// It did not end in time.
+    /// Waits for the daemon to exit and restarts it, as a service manager would. A daemon that
+    /// loses its guard kills PostgreSQL and exits, because a new guard is created only at startup.
     pub fn restart_when_it_ends(&mut self, limit: Duration) -> Result<()> {
         self.wait_for_end(limit)?;
         self.start()
     }
 
-    /// SIGKILL to the postmaster.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Sends SIGKILL to the postmaster.
     pub fn kill_postmaster(&self) -> Result<()> {
         signal(self.postmaster_pid()?, Signal::SIGKILL)
     }
 
-    /// SIGSTOP to the daemon.
-    ///
-    /// # Errors
-    /// It does not run.
+    /// Sends SIGSTOP to the daemon.
     pub fn stop_daemon(&self) -> Result<()> {
         signal(self.daemon_pid()?, Signal::SIGSTOP)
     }
 
-    /// SIGCONT to the daemon.
-    ///
-    /// # Errors
-    /// It does not run.
+    /// Sends SIGCONT to the daemon.
     pub fn continue_daemon(&self) -> Result<()> {
         signal(self.daemon_pid()?, Signal::SIGCONT)
     }
 
-    /// The host loses its power: every process is gone at once.
-    ///
-    /// # Errors
-    /// Something survived.
+    /// Kills all processes of the host at once.
     pub fn kill_host(&mut self) -> Result<()> {
         self.host.kill_all()?;
         self.reap_daemon()
@@ -421,33 +366,24 @@ impl Member {
 
     fn reap_daemon(&mut self) -> Result<()> {
         if let Some(mut child) = self.daemon.take() {
-            // One that was only just started may not have been on its host yet when that was killed.
+            // A daemon that was just started may not have joined the cgroup before that was killed.
             let _ = child.kill();
             child.wait().context("wait for the daemon")?;
         }
         Ok(())
     }
 
-    /// Cuts a part of its network.
-    ///
-    /// # Errors
-    /// It is on a loopback address, where nothing can be cut.
-    pub fn cut(&self, what: &Cut) -> Result<()> {
-        network::cut(self.namespace()?, what)
+    /// Drops part of the member's network traffic. Not available with loopback addresses.
+    pub fn cut(&self, cut: &Cut) -> Result<()> {
+        network::cut(self.namespace()?, cut)
     }
 
-    /// How many packets its cuts have dropped.
-    ///
-    /// # Errors
-    /// It is on a loopback address.
+    /// The number of packets that the member's cuts have dropped.
     pub fn dropped(&self) -> Result<u64> {
         network::dropped(self.namespace()?)
     }
 
-    /// Takes all cuts away.
-    ///
-    /// # Errors
-    /// It is on a loopback address.
+    /// Removes all the member's network cuts.
     pub fn heal(&self) -> Result<()> {
         network::heal(self.namespace()?)
     }
@@ -456,13 +392,10 @@ impl Member {
         self.host
             .namespace
             .as_deref()
-            .context("a loopback cluster has no network to cut")
+            .context("a cluster on loopback addresses cannot be partitioned")
     }
 
-    /// Empties the disk, as when the host was replaced by a new one. The daemon must be gone.
-    ///
-    /// # Errors
-    /// The folders could not be emptied.
+    /// Kills the host and empties its state directory and volume, as if it had been replaced.
     pub fn wipe_disk(&mut self) -> Result<()> {
         self.host.kill_all()?;
         self.reap_daemon()?;
@@ -474,10 +407,7 @@ impl Member {
         Ok(())
     }
 
-    /// Makes the folders, owned by user postgres.
-    ///
-    /// # Errors
-    /// There is no user postgres.
+    /// Creates the state directory and the volume, owned by `postgres`.
     pub(crate) fn make_folders(&self) -> Result<()> {
         let mut install = std::process::Command::new("install");
         install.args(["-d", "-o", "postgres", "-g", "postgres", "-m", "0700"]);
@@ -486,36 +416,27 @@ impl Member {
     }
 }
 
-/// Makes user postgres the owner of a directory.
-///
-/// # Errors
-/// It is not there, or there is no such user.
+/// Changes the owner of a path to `postgres`.
 pub fn give_to_postgres(path: &Path) -> Result<()> {
-    let mut own = std::process::Command::new("chown");
-    own.arg("postgres:postgres").arg(path);
-    Host::run(own).map(drop)
+    let mut chown = std::process::Command::new("chown");
+    chown.arg("postgres:postgres").arg(path);
+    Host::run(chown).map(drop)
 }
 
-/// Whether a process stands still; one that is gone does.
+/// Whether a process is stopped or has exited.
 pub fn is_stopped(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').map(|(_, rest)| rest.trim_start());
     state.is_none_or(|state| state.starts_with(['T', 'Z', 'X']))
 }
 
-/// Sends a signal.
-///
-/// # Errors
-/// The process is gone.
-pub fn signal(pid: i32, what: Signal) -> Result<()> {
-    kill(Pid::from_raw(pid), what).with_context(|| format!("{what} to {pid}"))
+/// Sends a signal to a process.
+pub fn signal(pid: i32, kind: Signal) -> Result<()> {
+    kill(Pid::from_raw(pid), kind).with_context(|| format!("send {kind} to {pid}"))
 }
 
-/// A fingerprint of everything below a folder: names, sizes, contents. One that is not there has a
-/// fingerprint of its own.
-///
-/// # Errors
-/// A file could not be read.
+/// A fingerprint of the names and contents of all files in a directory tree. A missing directory
+/// has a distinct fingerprint.
 pub fn fingerprint(folder: &Path) -> Result<String> {
     let mut find = std::process::Command::new("sh");
     find.args([

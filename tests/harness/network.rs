@@ -1,7 +1,7 @@
-//! The network of a pretended cluster: one namespace a host, all on a bridge that lies in a
-//! namespace of its own, where the clients live too. Nothing of it is seen outside.
+//! The simulated network: one namespace per host, connected to a bridge in the clients' namespace
+//! and invisible from outside.
 //!
-//! Cuts are packet filter rules inside the hosts, so each direction and each port can be cut alone.
+//! Cuts are nftables rules inside the hosts, so each direction and port can be cut separately.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -10,12 +10,12 @@ use anyhow::{Context, Result, bail};
 
 use crate::host::Host;
 
-/// Network part of the addresses, the same in each test: namespaces keep them apart.
+/// The address prefix. Namespaces allow all tests to use the same one.
 const NETWORK: &str = "10.77.0";
-/// Last part of the clients' address.
+/// The last octet of the clients' address.
 const CLIENTS: u8 = 254;
 
-/// The empty table whose rules make the cuts.
+/// The initially empty nftables table for the cuts.
 const TABLE: &str = "table inet cuts {
   chain incoming { type filter hook input priority 0; policy accept; }
   chain outgoing { type filter hook output priority 0; policy accept; }
@@ -27,31 +27,28 @@ pub struct Network {
     prefix: String,
 }
 
-/// What of a host's traffic is dropped.
+/// The traffic of a host that is dropped.
 #[derive(Clone, Debug)]
 pub enum Cut {
-    /// Everything but loopback: nobody reaches it and it reaches nobody.
+    /// All traffic except loopback.
     All,
-    /// Both directions between it and these addresses.
+    /// Traffic to and from these addresses.
     Peers(Vec<String>),
-    /// What these addresses send to it; it is still heard by them.
+    /// Incoming traffic from these addresses.
     From(Vec<String>),
-    /// What it sends to these addresses; it still hears them.
+    /// Outgoing traffic to these addresses.
     To(Vec<String>),
-    /// Both directions of connections to this port, on it and from it.
+    /// Incoming and outgoing connections to this port.
     Port(u16),
-    /// The same, between it and these addresses only: clients still reach the port.
+    /// Connections to this port, only to and from these addresses. Clients still reach it.
     PeersPort(Vec<String>, u16),
-    /// Connections that are open between it and these addresses hear nothing more, and nobody is told; new ones
-    /// work. As after a firewall that lost its table.
+    /// Established connections with these addresses, silently; new connections work. Simulates a
+    /// firewall that lost its connection table.
     Open(Vec<String>),
 }
 
 impl Network {
-    /// Makes the namespace of bridge and clients.
-    ///
-    /// # Errors
-    /// Not root, or no `ip`.
+    /// Creates the namespace of the bridge and the clients.
     pub fn new(prefix: &str) -> Result<Self> {
         let hub = format!("{prefix}-hub");
         ip(&["netns", "add", &hub])?;
@@ -82,55 +79,49 @@ impl Network {
         })
     }
 
-    /// Namespace where clients live.
+    /// The clients' namespace.
     pub fn hub(&self) -> String {
         format!("{}-hub", self.prefix)
     }
 
-    /// Network of all hosts, as hba and rules write it.
+    /// The network in CIDR notation.
     pub fn range(&self) -> String {
         format!("{NETWORK}.0/24")
     }
 
-    /// Where clients come from.
+    /// The clients' address.
     pub fn client_address(&self) -> String {
         format!("{NETWORK}.{CLIENTS}")
     }
 
-    /// Adds a host; its namespace and address.
-    ///
-    /// # Errors
-    /// The number is taken.
+    /// Adds a host and returns its namespace and address.
     pub fn add_host(&self, name: &str, number: u8) -> Result<(String, String)> {
-        let (hub, space) = (self.hub(), format!("{}-{name}", self.prefix));
+        let (hub, namespace) = (self.hub(), format!("{}-{name}", self.prefix));
         let address = format!("{NETWORK}.{number}");
-        let cable = format!("cable{number}");
-        ip(&["netns", "add", &space])?;
-        ip(&["-n", &space, "link", "set", "lo", "up"])?;
+        let link = format!("cable{number}");
+        ip(&["netns", "add", &namespace])?;
+        ip(&["-n", &namespace, "link", "set", "lo", "up"])?;
         ip(&[
-            "-n", &hub, "link", "add", &cable, "type", "veth", "peer", "name", "eth0", "netns",
-            &space,
+            "-n", &hub, "link", "add", &link, "type", "veth", "peer", "name", "eth0", "netns",
+            &namespace,
         ])?;
-        ip(&["-n", &hub, "link", "set", &cable, "master", "bridge0", "up"])?;
+        ip(&["-n", &hub, "link", "set", &link, "master", "bridge0", "up"])?;
         ip(&[
             "-n",
-            &space,
+            &namespace,
             "addr",
             "add",
             &format!("{address}/24"),
             "dev",
             "eth0",
         ])?;
-        ip(&["-n", &space, "link", "set", "eth0", "up"])?;
-        filter(&space, TABLE)?;
-        Ok((space, address))
+        ip(&["-n", &namespace, "link", "set", "eth0", "up"])?;
+        filter(&namespace, TABLE)?;
+        Ok((namespace, address))
     }
 }
 
 /// Adds a cut to a host's namespace.
-///
-/// # Errors
-/// No `nft`.
 pub fn cut(namespace: &str, what: &Cut) -> Result<()> {
     let set = |addresses: &[String]| format!("{{ {} }}", addresses.join(", "));
     let rules = match what {
@@ -153,7 +144,7 @@ pub fn cut(namespace: &str, what: &Cut) -> Result<()> {
                 ]
             })
             .map(|rule| {
-                // Each chain knows one of the two interfaces only.
+                // Each chain can match only one of the two interfaces.
                 let unknown = if rule.starts_with("incoming") {
                     "oifname"
                 } else {
@@ -167,7 +158,7 @@ pub fn cut(namespace: &str, what: &Cut) -> Result<()> {
                 format!("incoming ip saddr {}", set(peers)),
                 format!("outgoing ip daddr {}", set(peers)),
             );
-            let of = |way: &str, end: &str| format!("{way} tcp {end} {port} drop");
+            let of = |direction: &str, end: &str| format!("{direction} tcp {end} {port} drop");
             vec![
                 of(&from, "dport"),
                 of(&from, "sport"),
@@ -176,14 +167,14 @@ pub fn cut(namespace: &str, what: &Cut) -> Result<()> {
             ]
         }
         Cut::Open(peers) => {
-            // Only a connection whose first packet is seen from now on is marked.
-            let of = |way: &str| {
+            // Only new connections are marked.
+            let of = |direction: &str| {
                 [
                     format!(
-                        "{way} {} tcp flags & (syn | ack) == syn ct mark set 1",
+                        "{direction} {} tcp flags & (syn | ack) == syn ct mark set 1",
                         set(peers)
                     ),
-                    format!("{way} {} ct mark != 1 drop", set(peers)),
+                    format!("{direction} {} ct mark != 1 drop", set(peers)),
                 ]
             };
             [of("incoming ip saddr"), of("outgoing ip daddr")].concat()
@@ -201,24 +192,18 @@ pub fn cut(namespace: &str, what: &Cut) -> Result<()> {
     filter(namespace, &text.join("\n"))
 }
 
-/// How many packets the cuts of a host have dropped since they were made.
-///
-/// # Errors
-/// No `nft`.
+/// The number of packets that a host's cuts have dropped.
 pub fn dropped(namespace: &str) -> Result<u64> {
     let mut list = Command::new("nsenter");
     list.arg(format!("--net=/run/netns/{namespace}"));
     list.args(["--", "nft", "list", "table", "inet", "cuts"]);
-    let told = Host::run(list)?;
-    let words: Vec<&str> = told.split_whitespace().collect();
+    let output = Host::run(list)?;
+    let words: Vec<&str> = output.split_whitespace().collect();
     let counts = words.windows(2).filter(|pair| pair[0] == "packets");
     Ok(counts.filter_map(|pair| pair[1].parse::<u64>().ok()).sum())
 }
 
-/// Takes away every cut of a host.
-///
-/// # Errors
-/// No `nft`.
+/// Removes all cuts of a host.
 pub fn heal(namespace: &str) -> Result<()> {
     filter(
         namespace,
@@ -238,22 +223,22 @@ fn filter(namespace: &str, text: &str) -> Result<()> {
     }
     let status = child.wait().context("wait for nft")?;
     if !status.success() {
-        bail!("nft refused in {namespace}: {text}");
+        bail!("nft failed in {namespace}: {text}");
     }
     Ok(())
 }
 
 fn ip(arguments: &[&str]) -> Result<()> {
-    let answer = Command::new("ip")
+    let output = Command::new("ip")
         .args(arguments)
         .output()
         .context("start ip")?;
-    if !answer.status.success() {
-        let talk = String::from_utf8_lossy(&answer.stderr);
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
         bail!(
-            "ip {}: {} (root is needed)",
+            "ip {}: {} (requires root)",
             arguments.join(" "),
-            talk.trim()
+            stderr.trim()
         );
     }
     Ok(())

@@ -1,9 +1,8 @@
-//! The part of a host's first process: orphans are waited for at once. Not every machine the tests
-//! run on has a first process that does, and PostgreSQL takes a dead process nobody waited for to be
-//! alive.
+//! Reaps orphaned processes promptly, as an init process should. Not every test machine has one
+//! that does, and PostgreSQL treats a zombie postmaster as alive.
 //!
-//! Only orphans are waited for: the test's own children belong to whoever started them. A program of
-//! one of these names that a test starts itself is started by [`spawn`] or [`output`], which say so.
+//! The test's own children are not reaped. A test that runs one of the listed binaries itself must
+//! use [`spawn`] or [`output`], which register the child.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Command, Output, Stdio};
@@ -14,7 +13,7 @@ use std::{fs, io};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 
-/// What orphans are called here.
+/// The process names that are reaped.
 const ORPHANS: &[&str] = &[
     "postgres",
     "clusterd-guard",
@@ -26,18 +25,15 @@ const ORPHANS: &[&str] = &[
     "etcd",
 ];
 
-/// Children that somebody here waits for: their numbers, and when they started, because numbers come again. Held
-/// while one is started, so that none is buried before it is known.
+/// Children that their caller waits for, by PID and start time, because PIDs are reused. Locked
+/// while spawning, so that no child is reaped before it is registered.
 static OWN: Mutex<BTreeSet<(i32, String)>> = Mutex::new(BTreeSet::new());
 
 fn own() -> MutexGuard<'static, BTreeSet<(i32, String)>> {
     OWN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Starts a child that its caller waits for.
-///
-/// # Errors
-/// As [`Command::spawn`].
+/// Like [`Command::spawn`], but the child is left for the caller to wait for.
 pub fn spawn(command: &mut Command) -> io::Result<Child> {
     let mut own = own();
     let child = command.spawn()?;
@@ -46,10 +42,7 @@ pub fn spawn(command: &mut Command) -> io::Result<Child> {
     Ok(child)
 }
 
-/// Runs a child to its end and takes what it says.
-///
-/// # Errors
-/// As [`Command::output`].
+/// Like [`Command::output`], but the child is not reaped as an orphan.
 pub fn output(command: &mut Command) -> io::Result<Output> {
     let child = spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
     let pid = i32::try_from(child.id()).unwrap_or_default();
@@ -58,7 +51,7 @@ pub fn output(command: &mut Command) -> io::Result<Output> {
     output
 }
 
-/// Makes this process the parent of every orphan below it, once.
+/// Makes this process a subreaper and starts reaping. Idempotent.
 pub fn adopt() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -87,17 +80,17 @@ fn bury() {
             .filter_map(|word| word.parse::<i32>().ok())
         {
             if is_dead_orphan(pid) && !own.contains(&(pid, started(pid))) {
-                // Whoever is gone by now is gone: nothing to do about it.
+                // The process may have been reaped meanwhile.
                 let _ = waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG));
             }
         }
     }
 }
 
-/// When a process started, as the kernel counts.
+/// The start time of a process, in clock ticks since boot.
 fn started(pid: i32) -> String {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // Field 22 of proc(5); the name before may hold anything.
+    // Field 22 of proc(5). The process name before it may contain any character.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let time = after_name.split_whitespace().nth(19);
     time.unwrap_or_default().to_owned()

@@ -1,5 +1,5 @@
-//! Patroni with etcd on a cluster's hosts, as a team runs it that has not moved yet: one etcd and one
-//! Patroni a host, from the distribution's packages, PostgreSQL in the members' data directories.
+//! Runs the distribution's Patroni and etcd on each host, with PostgreSQL in the members' data
+//! directories: the starting point of a migration.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -16,14 +16,14 @@ use crate::member::{HTTP_PORT, Member, POSTGRES_PORT, give_to_postgres, signal};
 use crate::orphans;
 use crate::wait::wait_until;
 
-/// Where the packages put them.
 const PATRONI: &str = "/usr/bin/patroni";
 const PATRONICTL: &str = "/usr/bin/patronictl";
 const ETCD: &str = "/usr/bin/etcd";
-/// How long Patroni may take to end.
+/// How long Patroni may take to exit.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
-/// A running Patroni cluster on the hosts of one that does not run yet. Dropped before the cluster.
+/// A Patroni cluster on the hosts of a [`Cluster`] that has not been started. Must be dropped
+/// before it.
 #[derive(Debug)]
 pub struct Patroni {
     hosts: Vec<Place>,
@@ -38,23 +38,20 @@ struct Place {
     log: PathBuf,
 }
 
-/// The name of a member in Patroni: one that Matriarch has no such name for.
-pub fn name(place: usize) -> String {
-    format!("pg_{}", place + 1)
+/// The Patroni name of a member, deliberately different from its Matriarch name.
+pub fn name(index: usize) -> String {
+    format!("pg_{}", index + 1)
 }
 
 impl Patroni {
-    /// Starts etcd everywhere, Patroni on the first host, which makes the database, and then on the
-    /// others, which clone it. `dynamic` is `bootstrap.dcs`, `own` the rest of the table `postgresql`,
-    /// both as indented YAML.
-    ///
-    /// # Errors
-    /// A package is missing; or it did not become a primary with streaming standbys.
-    pub fn start(cluster: &Cluster, dynamic: &str, own: &str) -> Result<Patroni> {
+    /// Starts etcd, bootstraps Patroni on the first host, then starts the other hosts and waits
+    /// until they stream. `dynamic` is `bootstrap.dcs` and `local` the rest of the `postgresql`
+    /// section, both as indented YAML.
+    pub fn start(cluster: &Cluster, dynamic: &str, local: &str) -> Result<Patroni> {
         installed()?;
         let hosts = cluster.members.iter().enumerate();
-        let hosts = hosts.map(|(place, member)| {
-            write_files(cluster, place, dynamic, own)?;
+        let hosts = hosts.map(|(index, member)| {
+            write_files(cluster, index, dynamic, local)?;
             let (host, log) = (member.host.clone(), member.folder.join("patroni.log"));
             let file = file(member);
             anyhow::Ok(Place { host, file, log })
@@ -74,88 +71,73 @@ impl Patroni {
                 other => Err(format!("{other:?}")),
             }
         })?;
-        for place in 1..cluster.members.len() {
-            patroni.start_on(place)?;
+        for index in 1..cluster.members.len() {
+            patroni.start_on(index)?;
         }
         patroni.wait_streaming(cluster)?;
         Ok(patroni)
     }
 
-    /// Waits until one member is Patroni's primary and all others stream; the primary.
-    ///
-    /// # Errors
-    /// Not in time.
+    /// Waits until Patroni has one primary and all standbys stream. Returns the primary.
     pub fn wait_streaming(&self, cluster: &Cluster) -> Result<usize> {
-        let wanted = cluster.members.len() - 1;
+        let expected = cluster.members.len() - 1;
         wait_until("Patroni's standbys stream", PATIENCE, || {
             let [primary] = cluster.primaries()[..] else {
                 return Err(cluster.seen());
             };
             let sql = "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming'";
             match cluster.sql(primary, sql) {
-                Ok(names) if names.len() == wanted => Ok(primary),
+                Ok(names) if names.len() == expected => Ok(primary),
                 other => Err(format!("{other:?}")),
             }
         })
     }
 
-    /// Starts Patroni on a host, as its unit does.
-    ///
-    /// # Errors
-    /// It could not be started.
-    pub fn start_on(&mut self, place: usize) -> Result<()> {
-        let Place { host, file, log } = &self.hosts[place];
+    /// Starts Patroni on a host.
+    pub fn start_on(&mut self, index: usize) -> Result<()> {
+        let Place { host, file, log } = &self.hosts[index];
         let output = log_file(log)?;
         let mut command = command(Path::new(PATRONI), host, file);
         command.stdin(Stdio::null());
         command.stdout(output.try_clone()?).stderr(output);
-        self.daemons[place] = Some(orphans::spawn(&mut command).context("start Patroni")?);
+        self.daemons[index] = Some(orphans::spawn(&mut command).context("start Patroni")?);
         Ok(())
     }
 
-    /// Stops it as its unit does: SIGTERM to Patroni alone, and its end is waited for.
-    ///
-    /// # Errors
-    /// It does not run, or does not end.
-    pub fn stop_on(&mut self, place: usize) -> Result<()> {
-        let child = self.daemons[place].as_mut().context("no Patroni")?;
+    /// Sends SIGTERM to Patroni only, as its systemd unit does, and waits for it to exit.
+    pub fn stop_on(&mut self, index: usize) -> Result<()> {
+        let child = self.daemons[index].as_mut().context("Patroni is not running")?;
         signal(i32::try_from(child.id())?, Signal::SIGTERM)?;
-        wait_until("Patroni ends", STOP_LIMIT, || match child.try_wait() {
+        wait_until("Patroni to exit", STOP_LIMIT, || match child.try_wait() {
             Ok(Some(_)) => Ok(()),
             other => Err(format!("{other:?}")),
         })?;
-        self.daemons[place] = None;
+        self.daemons[index] = None;
         Ok(())
     }
 
-    /// Ends every etcd: nobody needs it any more.
-    ///
-    /// # Errors
-    /// One could not be ended.
+    /// Kills etcd on every host.
     pub fn stop_etcd(&mut self) -> Result<()> {
         for mut child in self.etcds.drain(..) {
-            child.kill().context("end etcd")?;
+            child.kill().context("kill etcd")?;
             child.wait().context("wait for etcd")?;
         }
         Ok(())
     }
 
-    /// `patronictl` on the first host; what it printed.
-    ///
-    /// # Errors
-    /// It failed.
-    pub fn ctl(&self, words: &[&str]) -> Result<String> {
+    /// Runs `patronictl` on the first host and returns its output.
+    pub fn ctl(&self, arguments: &[&str]) -> Result<String> {
         let Place { host, file, .. } = &self.hosts[0];
         let mut command = host.command_as_postgres(Path::new(PATRONICTL));
-        command.arg("-c").arg(file).args(words);
-        // Its library for command lines refuses to run without a language.
+        command.arg("-c").arg(file).args(arguments);
+        // Its argument parser refuses to run without a locale.
         command.env("LC_ALL", "C.UTF-8");
         Host::run(command)
     }
 
-    /// The file of a host's Patroni.
-    pub fn file(&self, place: usize) -> &Path {
-        &self.hosts[place].file
+    /// The Patroni configuration file of a host.
+    pub fn file(&self, index: usize) -> &Path {
+        &self.hosts[index].file
     }
 }
 
@@ -163,51 +145,48 @@ impl Drop for Patroni {
     fn drop(&mut self) {
         let daemons = self.daemons.iter_mut().flatten();
         for child in daemons.chain(self.etcds.iter_mut()) {
-            // One that has ended by itself needs no end; waited for so that no zombie stays.
+            // It may have exited already. Wait to collect the zombie.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// The distribution's Patroni.
-///
-/// # Errors
-/// It, or what it needs, is not installed.
+/// The path of the distribution's Patroni. Fails unless Patroni and etcd are installed.
 pub(crate) fn installed() -> Result<&'static Path> {
     for program in [PATRONI, PATRONICTL, ETCD] {
         ensure!(
             Path::new(program).exists(),
-            "{program} is not there (cargo xtask setup installs it)"
+            "{program} is not installed (run `cargo xtask setup`)"
         );
     }
     Ok(Path::new(PATRONI))
 }
 
-/// Where the configuration of a member's Patroni is.
+/// The Patroni configuration file of a member.
 pub(crate) fn file(member: &Member) -> PathBuf {
     member.folder.join("patroni.yml")
 }
 
 /// Writes the configuration of a member's Patroni and etcd.
-pub(crate) fn write_files(cluster: &Cluster, place: usize, dynamic: &str, own: &str) -> Result<()> {
-    let member = &cluster.members[place];
-    write_private(&file(member), &patroni_yml(cluster, place, dynamic, own))?;
+pub(crate) fn write_files(cluster: &Cluster, index: usize, dynamic: &str, local: &str) -> Result<()> {
+    let member = &cluster.members[index];
+    write_private(&file(member), &patroni_yml(cluster, index, dynamic, local))?;
     write_private(&etcd_file(member), &etcd_yml(cluster, member))?;
     give_to_postgres(&file(member))
 }
 
-/// A Patroni in the foreground.
+/// The command that runs Patroni in the foreground.
 pub(crate) fn command(program: &Path, host: &Host, file: &Path) -> Command {
     let mut command = host.command_as_postgres(Path::new("sh"));
-    // It makes a relative socket directory, and with it the data directory, open to all; PostgreSQL
-    // refuses that on a clone.
+    // With the default umask, Patroni creates a relative socket directory, and with it the data
+    // directory, world-readable, which PostgreSQL rejects on a clone.
     command.args(["-c", "umask 0077 && exec \"$0\" \"$1\""]);
     command.arg(program).arg(file);
     command
 }
 
-/// How a member's etcd is started.
+/// The command line of a member's etcd.
 pub(crate) fn etcd_words(member: &Member) -> [OsString; 3] {
     [
         ETCD.into(),
@@ -234,11 +213,12 @@ fn etcd_yml(cluster: &Cluster, member: &Member) -> String {
     let all: Vec<String> = cluster
         .members
         .iter()
-        .map(|it| format!("{}=http://{}:2380", it.name, it.host.address))
+        .map(|peer| format!("{}=http://{}:2380", peer.name, peer.host.address))
         .collect();
     let data = member.folder.join("etcd");
     format!(
-        // The gateway, which Patroni talks to, is on by default only where there is no such file.
+        // Patroni needs the gRPC gateway, which is off by default when a configuration file is
+        // used.
         "name: {}\ndata-dir: {}\nlog-level: warn\nenable-grpc-gateway: true\ninitial-cluster: {}\n\
          listen-client-urls: http://{address}:2379\nadvertise-client-urls: http://{address}:2379\n\
          listen-peer-urls: http://{address}:2380\ninitial-advertise-peer-urls: http://{address}:2380\n",
@@ -248,13 +228,13 @@ fn etcd_yml(cluster: &Cluster, member: &Member) -> String {
     )
 }
 
-fn patroni_yml(cluster: &Cluster, place: usize, dynamic: &str, own: &str) -> String {
-    let member = &cluster.members[place];
+fn patroni_yml(cluster: &Cluster, index: usize, dynamic: &str, local: &str) -> String {
+    let member = &cluster.members[index];
     let address = &member.host.address;
     let etcds: Vec<String> = cluster
         .members
         .iter()
-        .map(|it| format!("{}:2379", it.host.address))
+        .map(|peer| format!("{}:2379", peer.host.address))
         .collect();
     let (data, bin) = (member.data_dir(), member.bin.display());
     let (data, volume) = (data.display(), member.volume());
@@ -268,10 +248,10 @@ fn patroni_yml(cluster: &Cluster, place: usize, dynamic: &str, own: &str) -> Str
          \x20 data_dir: {data}\n  bin_dir: {bin}\n  pgpass: {volume}/pgpass\n\
          \x20 authentication:\n    superuser: {{username: postgres, password: {PASSWORD}}}\n\
          \x20   replication: {{username: replicator, password: {PASSWORD}}}\n\
-         \x20   rewind: {{username: rewind_user, password: {PASSWORD}}}\n{own}\n\
+         \x20   rewind: {{username: rewind_user, password: {PASSWORD}}}\n{local}\n\
          watchdog:\n  mode: off\n\
          tags:\n  nofailover: false\n  noloadbalance: false\n  clonefrom: false\n  nosync: false\n",
-        name(place),
+        name(index),
         etcds.join(","),
     )
 }

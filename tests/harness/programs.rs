@@ -1,49 +1,38 @@
-//! Where the built programs and the PostgreSQL servers are.
+//! Locates the built binaries, the PostgreSQL installations and the test tools.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-/// A program of ours: beside the running executable, or one folder up for a test executable.
-///
-/// # Errors
-/// Not built; says what builds it.
+/// The path of one of our binaries: in `MATRIARCH_PROGRAMS`, next to the running executable, or one
+/// directory above it for a test executable.
 pub fn ours(name: &str) -> Result<PathBuf> {
     if let Some(folder) = std::env::var_os("MATRIARCH_PROGRAMS") {
         return existing(PathBuf::from(folder).join(name));
     }
-    let me = std::env::current_exe().context("find the running executable")?;
-    let folder = me.parent().context("an executable lies in a folder")?;
-    for place in [folder, folder.parent().unwrap_or(folder)] {
-        if let Ok(program) = existing(place.join(name)) {
+    let executable = std::env::current_exe().context("find the running executable")?;
+    let folder = executable.parent().context("the executable has no parent directory")?;
+    for directory in [folder, folder.parent().unwrap_or(folder)] {
+        if let Ok(program) = existing(directory.join(name)) {
             return Ok(program);
         }
     }
     bail!("{name} is not built (cargo build -p clusterd -p clusterd-guard -p clusterctl)")
 }
 
-/// A server of object storage.
-///
-/// # Errors
-/// Not fetched; says what fetches it.
+/// The path of the S3 mock server.
 pub fn object_store() -> Result<PathBuf> {
     let program = target_folder().join("object-store/bin/moto_server");
     existing(program).context("no object store (cargo xtask setup fetches it)")
 }
 
-/// A Python that has the library of Grafana's makers.
-///
-/// # Errors
-/// Not fetched; says what fetches it.
+/// A Python interpreter with Grafana's SDK installed.
 pub fn grafana_python() -> Result<PathBuf> {
     let program = target_folder().join("grafana/bin/python");
-    existing(program).context("no library of Grafana (cargo xtask setup fetches it)")
+    existing(program).context("the Grafana SDK is not installed (run `cargo xtask setup`)")
 }
 
-/// `bin` of a PostgreSQL major; `None` is the distribution's.
-///
-/// # Errors
-/// Not installed; says what installs it.
+/// The `bin` directory of a PostgreSQL major version; `None` selects the distribution's.
 pub fn postgres_bin(major: Option<u32>) -> Result<PathBuf> {
     let distribution = PathBuf::from("/usr/lib/postgresql");
     let folder = match major {
@@ -71,14 +60,14 @@ pub fn postgres_bin(major: Option<u32>) -> Result<PathBuf> {
             .join(major.to_string())
             .join("bin"),
     };
-    // User postgres may not be able to follow a link through a closed folder: take its end.
+    // Resolve symlinks, which may lead through a directory that the user `postgres` cannot access.
     existing(folder.join("postgres"))
-        .and_then(|program| program.canonicalize().context("follow a link"))
-        .and_then(|program| program.parent().map(Path::to_path_buf).context("no folder"))
-        .context("no PostgreSQL there (cargo xtask setup installs it)")
+        .and_then(|program| program.canonicalize().context("resolve the path of postgres"))
+        .and_then(|program| program.parent().map(Path::to_path_buf).context("no parent directory"))
+        .context("PostgreSQL is not installed (run `cargo xtask setup`)")
 }
 
-/// Where cargo builds; logs of failed tests are kept below it.
+/// Cargo's target directory, which also holds the logs of failed tests.
 pub fn target_folder() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(
         || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"),

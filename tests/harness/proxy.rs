@@ -1,4 +1,4 @@
-//! HAProxy in front of the cluster, with the configuration we ship.
+//! Runs HAProxy in front of the cluster.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -22,20 +22,15 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts it with `config/haproxy.cfg`, its server lines replaced by the cluster's members.
-    ///
-    /// # Errors
-    /// HAProxy is not installed or refuses the file.
+    /// Starts HAProxy with `config/haproxy.cfg`, its server lines replaced by the cluster's
+    /// members.
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/haproxy.cfg");
         let shipped = std::fs::read_to_string(&shipped).context("read config/haproxy.cfg")?;
         Self::start_with(cluster, &shipped)
     }
 
-    /// The same with another configuration, which listens on the port for writes, too.
-    ///
-    /// # Errors
-    /// HAProxy is not installed or refuses the file.
+    /// Starts HAProxy with another configuration, which must also listen on [`WRITE_PORT`].
     pub fn start_with(cluster: &Cluster, configuration: &str) -> Result<Self> {
         let file = cluster.folder.join("haproxy.cfg");
         std::fs::write(&file, with_servers(configuration, cluster)).context("write haproxy.cfg")?;
@@ -56,15 +51,15 @@ impl Proxy {
             if let Ok(Some(status)) = child.try_wait() {
                 return Err(format!("{status}: {}", crate::logs::tail(&log, 10)));
             }
-            let asked = async {
+            let connect = async {
                 tokio::net::TcpStream::connect(("127.0.0.1", WRITE_PORT))
                     .await
                     .map(drop)
             };
-            cluster.run(asked).map_err(|error| error.to_string())
+            cluster.run(connect).map_err(|error| error.to_string())
         })?;
         if child.try_wait()?.is_some() {
-            bail!("HAProxy ended: {}", crate::logs::tail(&log, 10));
+            bail!("HAProxy exited: {}", crate::logs::tail(&log, 10));
         }
         Ok(Self { child })
     }
@@ -72,13 +67,14 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // Ended with the cluster in any case.
+        // On failure, it is killed with the cluster.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Each group of `server` lines becomes one line a member, with the options of the first line.
+/// Replaces each group of `server` lines with one line per member, keeping the first line's
+/// options.
 fn with_servers(shipped: &str, cluster: &Cluster) -> String {
     let mut text = String::new();
     let mut is_in_group = false;

@@ -1,7 +1,7 @@
-//! Leaving nothing behind: a small shell program, started first, that cleans up when the pipe to it
-//! closes. The pipe closes when the cluster is dropped, and also when the test is killed in any way.
+//! Cleans up after a cluster with a shell script that is started first and runs when its stdin
+//! closes: when the cluster is dropped, or when the test is killed.
 //!
-//! It is the only clean-up there is, so that the way after a crash is the way that always runs.
+//! There is no other cleanup, so the path taken after a crash is exercised by every test.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -10,10 +10,10 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
-/// `$1` control group, `$2` prefix of namespaces, `$3` folder.
+/// `$1` is the cgroup, `$2` the namespace prefix and `$3` the cluster's directory.
 const SCRIPT: &str = r#"
 cat >/dev/null
-# What writes to a disk that stands still cannot be killed.
+# Thaw first: a process that writes to a frozen disk cannot be killed.
 grep " $3/" /proc/mounts | cut -d' ' -f2 | while read -r mount; do fsfreeze -u "$mount"; done
 if [ -d "$1" ]; then
   turn=0
@@ -22,14 +22,14 @@ if [ -d "$1" ]; then
   done
   find "$1" -depth -type d -exec rmdir {} \;
 fi
-# What a killed container leaves: its groups in the older tree of a machine that has both, and marks.
+# A killed container leaves lock files and, on hybrid systems, its cgroup v1 groups.
 older="/sys/fs/cgroup/systemd/$2"
 [ -d "$older" ] && find "$older" -depth -type d -exec rmdir {} \;
 for root in "$3"/*/root; do
   [ -d "$root" ] && rm -f "/run/systemd/nspawn/locks/inode-$(stat -c %d:%i "$root")"
 done
 rmdir "/run/systemd/nspawn/propagate/$2"-*
-# A killed postmaster leaves its System V segment; line 7 of its file names it.
+# A killed postmaster leaves its System V segment; its ID is on line 7 of postmaster.pid.
 for file in "$3"/*/volume/data*/postmaster.pid; do
   [ -f "$file" ] && ipcrm -m "$(sed -n 7p "$file" | tr -s ' ' | sed 's/^ //' | cut -d' ' -f2)"
 done
@@ -40,22 +40,19 @@ grep " $3[/ ]" /proc/mounts | cut -d' ' -f2 | sort -r | while read -r mount; do 
 case "$3" in */mt[0-9]*) rm -rf "$3" ;; esac
 "#;
 
-/// The running cleaner of one cluster.
+/// The cleanup process of one cluster.
 #[derive(Debug)]
 pub struct Reaper {
     child: Child,
 }
 
 impl Reaper {
-    /// Starts it; nothing is cleaned until it is dropped.
-    ///
-    /// # Errors
-    /// No shell.
+    /// Starts the process. It cleans up when this value is dropped.
     pub fn start(group: &Path, prefix: &str, folder: &Path) -> Result<Self> {
         let child = script(group, prefix, folder)
             .stdin(Stdio::piped())
             .spawn()
-            .context("start the cleaner")?;
+            .context("start the reaper")?;
         Ok(Self { child })
     }
 }
@@ -63,7 +60,7 @@ impl Reaper {
 impl Drop for Reaper {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
-        // A cleaner that cannot be waited for has ended already.
+        // An error means that it has already exited.
         let _ = self.child.wait();
     }
 }
@@ -75,7 +72,7 @@ fn script(group: &Path, prefix: &str, folder: &Path) -> Command {
         .arg(group)
         .arg(prefix)
         .arg(folder);
-    // A group of its own: Ctrl-C at the terminal must not reach it.
+    // A separate process group keeps Ctrl-C from reaching it.
     command
         .process_group(0)
         .stdout(Stdio::null())
@@ -83,10 +80,7 @@ fn script(group: &Path, prefix: &str, folder: &Path) -> Command {
     command
 }
 
-/// Cleans up after test processes that are gone and whose cleaner was killed too.
-///
-/// # Errors
-/// No control groups, or no shell.
+/// Cleans up after dead test processes whose reaper was killed too.
 pub fn sweep() -> Result<()> {
     let root = cgroup_root()?;
     for entry in fs::read_dir(&root)
@@ -104,29 +98,27 @@ pub fn sweep() -> Result<()> {
             script(&entry.path(), &name, &scratch().join(&name))
                 .stdin(Stdio::null())
                 .status()
-                .context("run the cleaner")?;
+                .context("run the reaper")?;
         }
     }
     Ok(())
 }
 
-/// Where clusters keep their data: `MATRIARCH_SCRATCH`, else /tmp. Short, because of socket paths.
+/// The parent of the clusters' directories: `MATRIARCH_SCRATCH`, or /tmp. Must be short, because
+/// socket paths are limited in length.
 pub fn scratch() -> PathBuf {
     std::env::var_os("MATRIARCH_SCRATCH").map_or_else(|| "/tmp".into(), PathBuf::from)
 }
 
-/// Where cgroup v2 is mounted; on hybrid systems it is one level deeper.
-///
-/// # Errors
-/// This kernel has none that can kill and freeze.
+/// The mount point of cgroup v2, which is one level deeper on hybrid systems.
 pub fn cgroup_root() -> Result<PathBuf> {
-    for place in ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"] {
-        let place = PathBuf::from(place);
-        if place.join("cgroup.controllers").exists() {
-            return Ok(place);
+    for path in ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"] {
+        let path = PathBuf::from(path);
+        if path.join("cgroup.controllers").exists() {
+            return Ok(path);
         }
     }
     bail!(
-        "no cgroup v2 is mounted below /sys/fs/cgroup: hosts cannot be killed or frozen as a whole"
+        "cgroup v2 is not mounted below /sys/fs/cgroup; it is required to kill and freeze hosts"
     )
 }

@@ -1,4 +1,4 @@
-//! The place of the repository, and how it fails those who write to it.
+//! Repository faults: denied access and a frozen disk.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,39 +11,31 @@ use crate::disk::{make_disk, mount_file};
 use crate::host::Host;
 use crate::store::Line;
 
-/// Megabytes of its disk.
+/// The size of the repository's disk, in megabytes.
 const DISK: u32 = 4096;
-/// Only PostgreSQL's user gets in.
+/// The normal permissions: access for `postgres` only.
 const OPEN: u32 = 0o700;
 
 impl Cluster {
-    /// It refuses whoever comes.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Denies all access to the repository.
     pub fn close_repository(&self) -> Result<()> {
         self.let_in(0)
     }
 
-    /// It takes no write, and whoever tries waits and cannot be killed.
-    ///
-    /// # Errors
-    /// It has no disk of its own: see [`crate::Wanted::repository_disk`].
+    /// Freezes the repository's disk, so that writers block and cannot be killed. Requires
+    /// [`crate::ClusterBuilder::repository_disk`].
     pub fn freeze_repository(&self) -> Result<()> {
-        ensure!(self.has_repository_disk(), "the repository has no disk");
+        ensure!(self.has_repository_disk(), "the repository has no separate disk");
         self.fsfreeze_repository("--freeze")
     }
 
-    /// It takes everybody again, if there is one.
-    ///
-    /// # Errors
-    /// Its permissions could not be changed.
+    /// Clears all repository faults, if there is a repository.
     pub fn open_repository(&self) -> Result<()> {
         if self.store.is_some() {
             return self.spoil_store(Line::Whole);
         }
         if self.has_repository_disk() {
-            // Most do not stand still.
+            // Fails if the disk is not frozen, which is the usual case.
             let _ = self.fsfreeze_repository("--unfreeze");
         }
         match self.repository().exists() {
@@ -56,7 +48,7 @@ impl Cluster {
         let disk = self.repository_disk();
         make_disk(&disk, DISK)?;
         mount_file(&disk, &self.repository())?;
-        // Not ours to list, and in the way of who does.
+        // `postgres` cannot read lost+found, which would make listing the repository fail.
         fs::remove_dir(self.repository().join("lost+found")).context("empty the repository")
     }
 
@@ -69,13 +61,13 @@ impl Cluster {
     }
 
     fn let_in(&self, mode: u32) -> Result<()> {
-        let place = self.repository();
-        fs::set_permissions(&place, Permissions::from_mode(mode)).context("close the repository")
+        let path = self.repository();
+        fs::set_permissions(&path, Permissions::from_mode(mode)).context("set the repository's permissions")
     }
 
-    fn fsfreeze_repository(&self, what: &str) -> Result<()> {
+    fn fsfreeze_repository(&self, flag: &str) -> Result<()> {
         let mut fsfreeze = Command::new("fsfreeze");
-        fsfreeze.arg(what).arg(self.repository());
+        fsfreeze.arg(flag).arg(self.repository());
         Host::run(fsfreeze).map(drop)
     }
 }

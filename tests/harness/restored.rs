@@ -1,5 +1,4 @@
-//! The cluster's repository as a user sees it: is everything in it, and what does a copy restored from
-//! it hold.
+//! Waits for WAL archiving, and restores standalone copies from the cluster's repository.
 
 use std::path::PathBuf;
 
@@ -10,20 +9,18 @@ use crate::member::give_to_postgres;
 use crate::wait::wait_until;
 use crate::{Cluster, PATIENCE};
 
-/// A copy that runs for itself where the clients live.
+/// A standalone restored server, running on the clients' host.
 #[derive(Debug)]
 pub struct Restored<'a> {
     cluster: &'a Cluster,
     folder: PathBuf,
-    /// What the restore printed.
+    /// The output of the restore command.
     pub output: String,
 }
 
 impl Cluster {
-    /// Restores a copy and starts it; `name` is its folder's.
-    ///
-    /// # Errors
-    /// The restore failed, with what it said and what is in the archive.
+    /// Restores a copy into the directory `name` and starts it. On failure, the error includes the
+    /// command's output and the archive's contents.
     pub fn restore(&self, name: &str, target: &[&str]) -> Result<Restored<'_>> {
         let home = self.folder.join("restored");
         std::fs::create_dir_all(&home)?;
@@ -43,17 +40,15 @@ impl Cluster {
         })
     }
 
-    /// Everything written so far is in the repository: PostgreSQL hands over the oldest first.
-    ///
-    /// # Errors
-    /// It does not get there.
+    /// Waits until all WAL written so far is archived. Checking the newest segment suffices,
+    /// because PostgreSQL archives in order.
     pub fn wait_archived(&self) -> Result<()> {
-        let one = |sql: &str| {
+        let query_one = |sql: &str| {
             let primary = self.wait_primary(PATIENCE)?;
-            let answer = self.sql(primary, sql)?;
-            answer.into_iter().next().context("one row")
+            let rows = self.sql(primary, sql)?;
+            rows.into_iter().next().context("expected one row")
         };
-        let segment = one(crate::sql::SWITCH_WAL)?;
+        let segment = query_one(crate::sql::SWITCH_WAL)?;
         // A backup history file is named after the backup's first segment, but may be archived last.
         let archived = format!(
             "SELECT CASE WHEN last_archived_wal LIKE '%.backup' AND NOT EXISTS \
@@ -61,7 +56,7 @@ impl Cluster {
              THEN '{segment}' ELSE coalesce(last_archived_wal, '') END FROM pg_stat_archiver"
         );
         wait_until("the segment in the repository", PATIENCE, || {
-            let newest = one(&archived).map_err(|error| error.to_string())?;
+            let newest = query_one(&archived).map_err(|error| error.to_string())?;
             match newest >= segment {
                 true => Ok(()),
                 false => Err(format!("{newest}, not {segment}")),
@@ -69,7 +64,7 @@ impl Cluster {
         })
     }
 
-    /// Names of everything in the archive, for a message.
+    /// The names of the archived files, for failure messages.
     pub fn archived(&self) -> Vec<String> {
         let mut listing = std::process::Command::new("find");
         listing.arg(self.repository());
@@ -83,10 +78,7 @@ impl Cluster {
 }
 
 impl Restored<'_> {
-    /// The lines of what the copy answers.
-    ///
-    /// # Errors
-    /// It refused.
+    /// Runs SQL on the copy and returns the output lines.
     pub fn sql(&self, sql: &str) -> Result<Vec<String>> {
         self.sql_in("postgres", sql)
     }
@@ -101,10 +93,7 @@ impl Restored<'_> {
         Ok(Host::run(command)?.lines().map(str::to_owned).collect())
     }
 
-    /// Stops it and removes it.
-    ///
-    /// # Errors
-    /// It does not stop.
+    /// Stops the copy and removes its directory.
     pub fn remove(self) -> Result<()> {
         let mut stop = self.command("pg_ctl");
         stop.arg("-D").arg(&self.folder);

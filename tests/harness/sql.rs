@@ -1,4 +1,4 @@
-//! SQL from outside the cluster, as an application would send it.
+//! Runs SQL from outside the cluster, as an application would.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage};
 
-/// Name and password the tests connect with.
+/// The credentials that tests connect with.
 #[derive(Clone, Debug)]
 pub struct Login {
     /// Role.
@@ -19,7 +19,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// As tokio-postgres takes it.
+    /// The connection configuration for one server.
     pub fn config(&self, address: &str, port: u16) -> Config {
         let mut config = Config::new();
         config
@@ -32,69 +32,60 @@ impl Login {
     }
 }
 
-/// Connects; the connection's own task ends with the client.
-///
-/// # Errors
-/// Refused, or no answer within the limit.
-pub async fn connect(config: &Config, limit: Duration) -> Result<Client> {
-    let (client, connection) = tokio::time::timeout(limit, config.connect(NoTls))
+/// Connects within `timeout`. The connection task ends when the client is dropped.
+pub async fn connect(config: &Config, timeout: Duration) -> Result<Client> {
+    let (client, connection) = tokio::time::timeout(timeout, config.connect(NoTls))
         .await
-        .context("no answer in time")?
+        .context("connection timed out")?
         .context("connect")?;
     tokio::spawn(connection);
     Ok(client)
 }
 
-/// What a server said besides its answers, in order.
+/// The notices and warnings received on a connection, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Notices(Arc<Mutex<Vec<String>>>);
 
 impl Notices {
-    /// Everything said since this was last called.
+    /// Returns the notices received since the last call.
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn add(&self, text: &str) {
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        said.push(text.to_owned());
+        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        notices.push(text.to_owned());
     }
 }
 
-/// Connects and keeps the warnings: one that came before an answer is there when the answer is.
-///
-/// # Errors
-/// Refused, or no answer within the limit.
-pub async fn connect_and_listen(config: &Config, limit: Duration) -> Result<(Client, Notices)> {
-    let (client, mut connection) = tokio::time::timeout(limit, config.connect(NoTls))
+/// Connects and collects notices. A notice sent before a result is available once the result is.
+pub async fn connect_and_listen(config: &Config, timeout: Duration) -> Result<(Client, Notices)> {
+    let (client, mut connection) = tokio::time::timeout(timeout, config.connect(NoTls))
         .await
-        .context("no answer in time")?
+        .context("connection timed out")?
         .context("connect")?;
     let notices = Notices::default();
-    let kept = notices.clone();
+    let collected = notices.clone();
     tokio::spawn(async move {
         while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
             if let AsyncMessage::Notice(notice) = message {
-                kept.add(notice.message());
+                collected.add(notice.message());
             }
         }
     });
     Ok((client, notices))
 }
 
-/// The first column of every row, as text.
-///
-/// # Errors
-/// PostgreSQL refused, or no answer within the limit.
-pub async fn column(client: &Client, sql: &str, limit: Duration) -> Result<Vec<String>> {
-    let answer = tokio::time::timeout(limit, client.simple_query(sql))
+/// Runs SQL and returns the first column of every row as text.
+pub async fn column(client: &Client, sql: &str, timeout: Duration) -> Result<Vec<String>> {
+    let messages = tokio::time::timeout(timeout, client.simple_query(sql))
         .await
-        .context("no answer in time")?
+        .context("query timed out")?
         .map_err(|error| match error.as_db_error() {
-            Some(refused) => anyhow::anyhow!("{}: {}", refused.severity(), refused.message()),
+            Some(db_error) => anyhow::anyhow!("{}: {}", db_error.severity(), db_error.message()),
             None => anyhow::Error::new(error),
         })?;
-    let rows = answer.into_iter().filter_map(|message| match message {
+    let rows = messages.into_iter().filter_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or_default().to_owned()),
         _ => None,
     });

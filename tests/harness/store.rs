@@ -1,5 +1,4 @@
-//! A repository in an object store: a real server of S3 where the clients live, behind a line that does to it what networks
-//! and overloaded stores do.
+//! An S3 server on the clients' host, behind a proxy that injects network and server faults.
 
 use std::net::SocketAddr;
 use std::process::{Child, Stdio};
@@ -16,28 +15,28 @@ use crate::host::Host;
 use crate::member::give_to_postgres;
 use crate::{http, programs, wait_until};
 
-/// Where the server listens, and where the line to it does.
+/// The ports of the server and of the proxy.
 const PORTS: [u16; 2] = [9000, 9001];
 const BUCKET: &str = "backups";
-/// So much of what a client sends comes through before the line breaks.
+/// The number of request bytes that pass before [`StoreFault::Disconnects`] closes the connection.
 const BROKEN_AFTER: usize = 100_000;
 
-/// What the line does to whoever talks to the store.
+/// The fault that the proxy injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Line {
-    /// Nothing.
+    /// No fault.
     Whole,
-    /// It answers that it is overloaded.
+    /// Responds with 503 Slow Down.
     Fails,
-    /// It breaks in the middle of what is sent.
+    /// Closes the connection in the middle of an upload.
     Breaks,
-    /// It takes everything and says nothing.
+    /// Accepts requests and does not respond.
     IsSilent,
-    /// It lets nobody in.
+    /// Closes every connection.
     Refuses,
-    /// It answers that it has stored what was put, and has not.
+    /// Acknowledges PUT requests without storing the object.
     Lies,
-    /// It knows the credentials no more that the cluster was made with.
+    /// Rejects the cluster's original credentials as expired.
     Expires,
 }
 
@@ -47,10 +46,10 @@ const STORED: &str =
 /// Source: Amazon's "Error responses" of S3.
 const EXPIRED: &str = "HTTP/1.1 400 Bad Request\r\nContent-Length: 92\r\nConnection: close\r\n\r\n\
     <Error><Code>ExpiredToken</Code><Message>The provided token has expired.</Message></Error>  ";
-/// Who the cluster says it is, and who it says it is once it has new credentials.
+/// The cluster's original and renewed access key IDs.
 const USERS: [&str; 2] = ["anybody", "renewed"];
 
-/// The running server and its line.
+/// The running server and its proxy.
 #[derive(Debug)]
 pub struct Store {
     server: Child,
@@ -60,117 +59,115 @@ pub struct Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // Killed with its host, or here.
+        // It may have been killed with its host already.
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
 }
 
 impl Store {
-    /// Starts it with an empty bucket.
-    ///
-    /// # Errors
-    /// Not installed, or it does not answer.
+    /// Starts the server with an empty bucket, and the proxy.
     pub(crate) fn start(clients: &Host, runtime: &Runtime) -> Result<Store> {
-        let [server, line] = PORTS.map(|port| format!("{}:{port}", clients.address));
+        let [server, proxy_address] = PORTS.map(|port| format!("{}:{port}", clients.address));
         let mut command = clients.command(&programs::object_store()?);
         command.args(["--host", &clients.address, "--port", &PORTS[0].to_string()]);
         command.env("INITIAL_NO_AUTH_ACTION_COUNT", "inf");
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(Stdio::null()).spawn();
-        let (open, seen) = watch::channel(Line::Whole);
+        let (fault_sender, fault_receiver) = watch::channel(Line::Whole);
         let store = Store {
             server: child.context("start the object store")?,
-            line: open,
-            address: line.parse()?,
+            line: fault_sender,
+            address: proxy_address.parse()?,
         };
         wait_until("the object store answers", PATIENCE, || {
             let (server, limit) = (server.clone(), PATIENCE);
             let path = format!("/{BUCKET}");
-            let made = async move { http::request("PUT", &server, &path, limit).await };
-            match runtime.block_on(runtime.spawn(made)) {
+            let create_bucket = async move { http::request("PUT", &server, &path, limit).await };
+            match runtime.block_on(runtime.spawn(create_bucket)) {
                 Ok(Ok(answer)) if answer.status == 200 => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })?;
         let address = store.address;
         let listener = runtime.block_on(runtime.spawn(TcpListener::bind(address)));
-        runtime.spawn(serve(listener??, server, seen));
+        runtime.spawn(serve(listener??, server, fault_receiver));
         Ok(store)
     }
 }
 
-async fn serve(listener: TcpListener, server: String, line: watch::Receiver<Line>) {
+async fn serve(listener: TcpListener, server: String, fault: watch::Receiver<Line>) {
     while let Ok((client, _)) = listener.accept().await {
-        if *line.borrow() != Line::Refuses {
-            tokio::spawn(pass(client, server.clone(), line.clone()));
+        if *fault.borrow() != Line::Refuses {
+            tokio::spawn(pass(client, server.clone(), fault.clone()));
         }
     }
 }
 
-/// Until one of them ends, or the line does.
-async fn pass(client: TcpStream, server: String, mut line: watch::Receiver<Line>) {
+/// Forwards one connection until either side closes it or a fault ends it.
+async fn pass(client: TcpStream, server: String, mut fault: watch::Receiver<Line>) {
     let Ok(server) = TcpStream::connect(server).await else {
         return;
     };
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
-    let answers = async move {
-        // What ended it is of no interest.
+    let responses = async move {
+        // The reason for the end of the stream does not matter.
         let _ = tokio::io::copy(&mut from_server, &mut to_client).await;
         to_client
     };
-    let questions = async move {
+    let requests = async move {
         let (mut buffer, mut since_broken) = (vec![0; 64 << 10], 0);
         while let Ok(read @ 1..) = from_client.read(&mut buffer).await {
-            // Whoever is kept waiting goes on when the line is whole, if he still waits.
-            if line.wait_for(|line| *line != Line::IsSilent).await.is_err() {
+            // A stalled request continues when the fault is cleared, if the client is still
+            // waiting.
+            if fault.wait_for(|fault| *fault != Line::IsSilent).await.is_err() {
                 return None;
             }
-            let now = *line.borrow();
-            let told = &buffer[..read];
+            let now = *fault.borrow();
+            let request = &buffer[..read];
             match now {
                 Line::Breaks => since_broken += read,
                 Line::Fails => return Some(BUSY),
                 Line::Refuses => return None,
-                Line::Lies if told.starts_with(b"PUT ") => {
-                    swallow(&mut from_client, told.to_vec()).await;
+                Line::Lies if request.starts_with(b"PUT ") => {
+                    swallow(&mut from_client, request.to_vec()).await;
                     return Some(STORED);
                 }
-                Line::Expires if has(told, &format!("Credential={}/", USERS[0])) => {
-                    swallow(&mut from_client, told.to_vec()).await;
+                Line::Expires if has(request, &format!("Credential={}/", USERS[0])) => {
+                    swallow(&mut from_client, request.to_vec()).await;
                     return Some(EXPIRED);
                 }
                 Line::Whole | Line::IsSilent | Line::Lies | Line::Expires => since_broken = 0,
             }
-            if since_broken > BROKEN_AFTER || to_server.write_all(told).await.is_err() {
+            if since_broken > BROKEN_AFTER || to_server.write_all(request).await.is_err() {
                 return None;
             }
         }
         None
     };
-    tokio::pin!(answers);
-    let last_word = tokio::select! {
-        last_word = questions => last_word,
-        _ = &mut answers => None,
+    tokio::pin!(responses);
+    let injected_response = tokio::select! {
+        injected_response = requests => injected_response,
+        _ = &mut responses => None,
     };
-    if let Some(last_word) = last_word {
-        // The server's half ended with the questions.
-        let mut to_client = answers.await;
-        let _ = to_client.write_all(last_word.as_bytes()).await;
+    if let Some(injected_response) = injected_response {
+        // The connection to the server was closed when forwarding stopped, so this completes.
+        let mut to_client = responses.await;
+        let _ = to_client.write_all(injected_response.as_bytes()).await;
     }
 }
 
 fn has(text: &[u8], word: &str) -> bool {
-    text.windows(word.len()).any(|it| it == word.as_bytes())
+    text.windows(word.len()).any(|window| window == word.as_bytes())
 }
 
-/// The rest of a request that has begun.
-async fn swallow(from: &mut OwnedReadHalf, mut told: Vec<u8>) {
+/// Reads and discards the rest of a request.
+async fn swallow(from: &mut OwnedReadHalf, mut request: Vec<u8>) {
     let mut buffer = vec![0; 64 << 10];
-    while !is_whole(&told) {
+    while !is_whole(&request) {
         match from.read(&mut buffer).await {
-            Ok(read @ 1..) => told.extend_from_slice(&buffer[..read]),
+            Ok(read @ 1..) => request.extend_from_slice(&buffer[..read]),
             _ => return,
         }
     }
@@ -178,25 +175,25 @@ async fn swallow(from: &mut OwnedReadHalf, mut told: Vec<u8>) {
 
 fn is_whole(request: &[u8]) -> bool {
     const END: &[u8] = b"\r\n\r\n";
-    let Some(head) = request.windows(END.len()).position(|it| it == END) else {
+    let Some(head) = request.windows(END.len()).position(|window| window == END) else {
         return false;
     };
     let text = String::from_utf8_lossy(&request[..head]).to_lowercase();
     let length = text
         .lines()
-        .find_map(|it| it.strip_prefix("content-length:"));
-    let length: usize = length.and_then(|it| it.trim().parse().ok()).unwrap_or(0);
+        .find_map(|line| line.strip_prefix("content-length:"));
+    let length: usize = length.and_then(|value| value.trim().parse().ok()).unwrap_or(0);
     request.len() >= head + END.len() + length
 }
 
 impl Cluster {
-    /// How the configuration names it.
+    /// Writes the credentials and returns the repository lines of `[backup]`.
     pub(crate) fn store_config(&self, store: &Store) -> Result<String> {
         let file = self.store_credentials();
         self.write_credentials(store, USERS[0])?;
-        let place = Cluster::store_place();
+        let url = Cluster::store_place();
         Ok(format!(
-            "repository = \"{place}\"\ncredentials = \"{}\"",
+            "repository = \"{url}\"\ncredentials = \"{}\"",
             file.display()
         ))
     }
@@ -212,10 +209,7 @@ impl Cluster {
         give_to_postgres(&file)
     }
 
-    /// Writes credentials that did not expire into the file that every member reads.
-    ///
-    /// # Errors
-    /// The repository is in no object store.
+    /// Writes valid credentials to the file that all members read.
     pub fn renew_credentials(&self) -> Result<()> {
         let store = self.store.as_ref().context("there is no object store")?;
         self.write_credentials(store, USERS[1])
@@ -229,13 +223,10 @@ impl Cluster {
         self.folder.join("store.toml")
     }
 
-    /// Does this to everybody who talks to the object store, from now on.
-    ///
-    /// # Errors
-    /// The repository is in none.
-    pub fn spoil_store(&self, line: Line) -> Result<()> {
+    /// Sets the fault for all requests to the object store from now on.
+    pub fn spoil_store(&self, fault: Line) -> Result<()> {
         let store = self.store.as_ref().context("there is no object store")?;
-        store.line.send_replace(line);
+        store.line.send_replace(fault);
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! keepalived on every member, with the configuration we ship: an address that is the primary's.
+//! Runs keepalived with the shipped configuration, so that a virtual IP address follows the
+//! primary.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -8,20 +9,17 @@ use anyhow::{Context, Result};
 use crate::cluster::Cluster;
 use crate::host::log_file;
 
-/// The address.
+/// The virtual IP address.
 pub const ADDRESS: &str = "10.77.0.100";
 
-/// A keepalived on each host.
+/// One keepalived process on each host.
 #[derive(Debug)]
 pub struct MovingAddress {
     children: Vec<Child>,
 }
 
 impl MovingAddress {
-    /// Starts them with `config/keepalived.conf` and this address in it.
-    ///
-    /// # Errors
-    /// It is not installed.
+    /// Starts keepalived on every host with `config/keepalived.conf` and [`ADDRESS`].
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/keepalived.conf");
         let shipped = std::fs::read_to_string(&shipped).context("read config/keepalived.conf")?;
@@ -31,18 +29,18 @@ impl MovingAddress {
             let text = shipped
                 .replace("10.0.0.100", ADDRESS)
                 .replace("http://127.0.0.1:8008/", &http);
-            let place = |end: &str| {
+            let path_for = |suffix: &str| {
                 cluster
                     .folder
-                    .join(format!("keepalived-{}{end}", member.name))
+                    .join(format!("keepalived-{}{suffix}", member.name))
             };
-            std::fs::write(place(".conf"), text).context("write keepalived.conf")?;
-            let output = log_file(&place(".log"))?;
+            std::fs::write(path_for(".conf"), text).context("write keepalived.conf")?;
+            let output = log_file(&path_for(".log"))?;
             let mut command = member.host.command(Path::new("/usr/sbin/keepalived"));
             command.args(["--vrrp", "--dont-fork", "--log-console", "--log-detail"]);
-            command.arg("--use-file").arg(place(".conf"));
-            command.arg("--pid").arg(place(".pid"));
-            command.arg("--vrrp_pid").arg(place(".vrrp.pid"));
+            command.arg("--use-file").arg(path_for(".conf"));
+            command.arg("--pid").arg(path_for(".pid"));
+            command.arg("--vrrp_pid").arg(path_for(".vrrp.pid"));
             command
                 .stdin(Stdio::null())
                 .stdout(output.try_clone()?)
@@ -56,7 +54,7 @@ impl MovingAddress {
 impl Drop for MovingAddress {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // Ended with the cluster in any case.
+            // On failure, it is killed with the cluster.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,56 +1,49 @@
-//! Waiting for a condition: with a limit, and with a last word on what was seen instead.
+//! Polls conditions with a timeout, and reports the last observed state on failure.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// The shortest time between two looks at a condition.
+/// The minimum polling interval.
 const STEP: Duration = Duration::from_millis(20);
 
-/// Looks that take long, or were taken for long, are taken less often: what waits must not keep from happening what
-/// it waits for.
-fn rest(started: Instant, looked: Instant) {
-    let wanted = (2 * looked.elapsed()).max(started.elapsed() / 20);
-    std::thread::sleep(wanted.clamp(STEP, 10 * STEP));
+/// Backs off after slow checks and during long waits, so that polling does not starve the cluster.
+fn rest(started: Instant, check_started: Instant) {
+    let pause = (2 * check_started.elapsed()).max(started.elapsed() / 20);
+    std::thread::sleep(pause.clamp(STEP, 10 * STEP));
 }
 
-/// Calls `look` until it answers `Ok`; after `limit` fails with `what` and the last thing seen.
-///
-/// # Errors
-/// The limit passed.
+/// Polls `check` until it returns `Ok`. After `timeout`, fails with `what` and the last error.
 pub fn wait_until<T>(
     what: &str,
-    limit: Duration,
-    mut look: impl FnMut() -> Result<T, String>,
+    timeout: Duration,
+    mut check: impl FnMut() -> Result<T, String>,
 ) -> Result<T> {
     let started = Instant::now();
     loop {
-        let looked = Instant::now();
-        match look() {
+        let check_started = Instant::now();
+        match check() {
             Ok(value) => return Ok(value),
-            Err(seen) if started.elapsed() >= limit => {
-                bail!("waited {limit:?} for: {what}; last seen: {seen}")
+            Err(observed) if started.elapsed() >= timeout => {
+                bail!("waited {timeout:?} for: {what}; last seen: {observed}")
             }
-            Err(_) => rest(started, looked),
+            Err(_) => rest(started, check_started),
         }
     }
 }
 
-/// Looks again and again for as long as `time`; fails as soon as `look` does. For what must *not*
-/// happen.
-///
-/// # Errors
-/// It happened.
+/// Polls `check` for the duration `time`, and fails as soon as it does. Asserts that something does
+/// not happen.
 pub fn stays(
     what: &str,
     time: Duration,
-    mut look: impl FnMut() -> Result<(), String>,
+    mut check: impl FnMut() -> Result<(), String>,
 ) -> Result<()> {
     let started = Instant::now();
     while started.elapsed() < time {
-        if let Err(seen) = look() {
+        if let Err(observed) = check() {
             bail!(
-                "did not stay: {what}; after {:?}: {seen}",
+                "condition did not hold: {what}; after {:?}: {observed}",
                 started.elapsed()
             );
         }

@@ -1,9 +1,9 @@
-//! Writers outside the cluster: each inserts numbered rows, one autocommit statement a row, and
-//! records for every row where and when it was acknowledged. One clock for all of them.
+//! Clients that insert numbered rows, one autocommit statement each, and record on a shared clock
+//! where and when each row was acknowledged.
 //!
-//! An acknowledgement carries the server's timeline, which names the reign it was given in: that is
-//! how two writable primaries are seen. A row without an answer counts neither way, nor does one whose
-//! wait for a standby was cancelled: PostgreSQL acknowledges that with a warning [A6].
+//! An acknowledgement includes the server's timeline, which identifies the epoch and so reveals two
+//! writable primaries. A row's outcome is unknown if there was no response, or if its wait for a
+//! synchronous standby was cancelled, which PostgreSQL reports as success with a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,80 +17,80 @@ use tokio_postgres::error::SqlState;
 
 use crate::sql::{self, Login, Notices};
 
-/// The harness's one clock: time since it was first asked.
+/// The harness's shared clock: the time since its first use.
 pub fn clock() -> Duration {
     static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
     STARTED.elapsed()
 }
 
-/// Made before writers start. The mark tells two rows of one number apart, should two servers each
-/// have made one.
+/// Creates the writers' table. The random mark distinguishes rows that two servers inserted with
+/// the same key.
 pub const TABLE: &str = "DROP TABLE IF EXISTS written; \
      CREATE TABLE written (writer int, number bigint, mark uuid DEFAULT gen_random_uuid(), \
      PRIMARY KEY (writer, number))";
 
-/// How PostgreSQL's warnings about a wait that was ended before a standby confirmed begin.
+/// The prefix of PostgreSQL's warnings about a cancelled wait for synchronous replication.
 pub const CANCELLED: &str = "canceling";
 
-/// How writers behave.
+/// The configuration of a group of writers.
 #[derive(Clone, Debug)]
 pub struct WriterOptions {
-    /// Where to try, in turn.
+    /// The addresses and ports to try in turn.
     pub places: Vec<(String, u16)>,
-    /// All places in each attempt, as libpq does with the string of `clusterctl dsn`.
+    /// Pass all servers to each connection attempt, as with the output of `clusterctl dsn`.
     pub at_once: bool,
-    /// One that was not let in tries again after this. Every attempt costs the machine a server process; without a
-    /// pause a dozen writers leave no processor to the failover they measure.
+    /// The delay after a failed connection attempt. Each attempt forks a backend, so without it the
+    /// writers would starve the failover that they measure.
     pub try_again: Duration,
-    /// Who as.
+    /// The credentials.
     pub login: Login,
-    /// How many.
+    /// The number of writers.
     pub writers: u32,
-    /// The number of the first, so that several groups can write at once.
+    /// The ID of the first writer, so that several groups can share the table.
     pub first: u32,
     /// How long one connection attempt may take.
     pub connect_limit: Duration,
-    /// How long one insert may take before the writer gives the connection up.
+    /// How long one insert may take before the writer drops the connection.
     pub statement_limit: Duration,
     /// Pause between rows.
     pub pause: Duration,
-    /// Stays on a server that takes no writes and goes on trying: it is there when one takes them that must not.
+    /// Keep trying on a read-only server, to notice immediately if it wrongly accepts writes.
     pub stays: bool,
 }
 
 /// One acknowledged row.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// Which writer.
+    /// The writer's ID.
     pub writer: u32,
-    /// Its number.
+    /// The sequence number within that writer.
     pub number: i64,
     /// Address of the server that acknowledged.
     pub server: String,
-    /// Timeline it was on.
+    /// The server's timeline.
     pub timeline: u32,
-    /// Sent, on the harness's clock.
+    /// When the insert was sent, on [`clock`].
     pub invoked: Duration,
-    /// Acknowledged, on the harness's clock.
+    /// When it was acknowledged, on [`clock`].
     pub acknowledged: Duration,
 }
 
-/// Everything that was recorded.
+/// What a group of writers recorded.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Acknowledged rows, in order of acknowledgement.
     pub rows: Vec<Row>,
-    /// Rows sent that got no answer, with when they were sent.
+    /// Rows with an unknown outcome, and when they were sent.
     pub unknown: BTreeMap<(u32, i64), Duration>,
     /// Rows acknowledged with the warning that the wait for a standby was cancelled; also in `unknown`.
     pub cancelled: u64,
-    /// Rows refused with an error by a server that was still there.
+    /// Inserts that failed with an SQL error while the connection stayed open.
     pub refused: u64,
-    /// Connections that were given up.
+    /// Connections that were lost or dropped.
     pub lost_connections: u64,
 }
 
-/// Writers at work.
+/// A running group of writers.
 #[derive(Debug)]
 pub struct Writers {
     shared: Arc<Shared>,
@@ -109,13 +109,13 @@ impl Shared {
             &mut self
                 .history
                 .lock()
-                .expect("no writer panics while it holds the history"),
+                .expect("history lock poisoned"),
         );
     }
 }
 
 impl Writers {
-    /// Starts them on a runtime.
+    /// Starts the writers on `runtime`.
     pub fn start(runtime: &tokio::runtime::Handle, options: &WriterOptions) -> Self {
         let shared = Arc::new(Shared {
             is_over: AtomicBool::new(false),
@@ -127,19 +127,19 @@ impl Writers {
         Self { shared, tasks }
     }
 
-    /// How many rows are acknowledged so far.
+    /// The number of rows acknowledged so far.
     pub fn count(&self) -> usize {
         let history = self.shared.history.lock();
-        let history = history.expect("no writer panics while it holds the history");
+        let history = history.expect("history lock poisoned");
         history.rows.len()
     }
 
-    /// What is recorded so far.
+    /// A copy of the history so far.
     pub fn so_far(&self) -> History {
         self.shared
             .history
             .lock()
-            .expect("no writer panics while it holds the history")
+            .expect("history lock poisoned")
             .clone()
     }
 
@@ -149,7 +149,7 @@ impl Writers {
             .shared
             .history
             .lock()
-            .expect("no writer panics while it holds it");
+            .expect("history lock poisoned");
         history
             .rows
             .last()
@@ -157,7 +157,7 @@ impl Writers {
             .cloned()
     }
 
-    /// Ends them and hands over what they recorded.
+    /// Stops the writers and returns their history.
     pub fn stop(self) -> History {
         self.shared.is_over.store(true, Ordering::SeqCst);
         let limit = Instant::now() + Duration::from_secs(2);
@@ -165,7 +165,7 @@ impl Writers {
             std::thread::sleep(Duration::from_millis(10));
         }
         for task in &self.tasks {
-            // One that still waits for a frozen server.
+            // The task may still be waiting for a frozen server.
             task.abort();
         }
         let mut history = self.so_far();
@@ -176,15 +176,15 @@ impl Writers {
 
 async fn write(writer: u32, options: WriterOptions, shared: Arc<Shared>) {
     let mut number = 0;
-    let mut place = writer as usize % options.places.len();
+    let mut index = writer as usize % options.places.len();
     while !shared.is_over.load(Ordering::SeqCst) {
-        let (address, port) = &options.places[place];
+        let (address, port) = &options.places[index];
         let mut config = options.login.config(address, *port);
         if options.at_once {
             let others = options
                 .places
                 .iter()
-                .filter(|other| *other != &options.places[place]);
+                .filter(|other| *other != &options.places[index]);
             for (address, port) in others {
                 config.host(address).port(*port);
             }
@@ -196,7 +196,7 @@ async fn write(writer: u32, options: WriterOptions, shared: Arc<Shared>) {
         let opened = async {
             let (client, notices) = sql::connect_and_listen(&config, options.connect_limit).await?;
             if options.stays {
-                // Refused fifty times a second, it would fill the server's log.
+                // Fifty errors a second would flood the server's log.
                 let quiet = "SET log_min_messages = panic";
                 sql::column(&client, quiet, options.connect_limit).await?;
             }
@@ -213,12 +213,12 @@ async fn write(writer: u32, options: WriterOptions, shared: Arc<Shared>) {
             Ok(session) => {
                 write_on(&session, writer, &mut number, &options, &shared).await;
                 shared.note(|history| history.lost_connections += 1);
-                // All lose theirs at once: each goes on at another server, or all would come to the right
-                // one at the same late moment.
-                place = (place + writer as usize) % options.places.len();
+                // All writers lose their connections together. Spread them over the servers, or all
+                // would reach the new primary equally late.
+                index = (index + writer as usize) % options.places.len();
             }
             Err(_) => {
-                place = (place + 1) % options.places.len();
+                index = (index + 1) % options.places.len();
                 tokio::time::sleep(options.try_again).await;
             }
         }
@@ -232,7 +232,7 @@ struct Session {
     server: String,
 }
 
-/// Writes until the connection is no good.
+/// Inserts rows until the connection becomes unusable.
 async fn write_on(
     session: &Session,
     writer: u32,
@@ -249,11 +249,11 @@ async fn write_on(
         );
         let invoked = clock();
         let key = (writer, *number);
-        let answer = tokio::time::timeout(options.statement_limit, client.simple_query(&sql)).await;
+        let result = tokio::time::timeout(options.statement_limit, client.simple_query(&sql)).await;
         let acknowledged = clock();
-        let said = session.notices.take();
-        match answer {
-            Ok(Ok(_)) if said.iter().any(|text| text.starts_with(CANCELLED)) => {
+        let notices = session.notices.take();
+        match result {
+            Ok(Ok(_)) if notices.iter().any(|text| text.starts_with(CANCELLED)) => {
                 shared.note(|history| {
                     history.unknown.insert(key, invoked);
                     history.cancelled += 1;
@@ -296,7 +296,8 @@ async fn write_on(
 }
 
 impl History {
-    /// The largest time without any acknowledgement in the given span, its ends included.
+    /// The longest interval without an acknowledgement between `from` and `to`, including both
+    /// ends.
     pub fn outage(&self, from: Duration, to: Duration) -> Duration {
         let mut last = from;
         let mut largest = Duration::ZERO;
@@ -312,8 +313,9 @@ impl History {
         largest
     }
 
-    /// Every time of at least `least` without any acknowledgement, between two of them in the span.
-    pub fn gaps(&self, from: Duration, to: Duration, least: Duration) -> Vec<Duration> {
+    /// The intervals of at least `minimum` between consecutive acknowledgements from `from` to
+    /// `to`.
+    pub fn gaps(&self, from: Duration, to: Duration, minimum: Duration) -> Vec<Duration> {
         let at: Vec<Duration> = self
             .rows
             .iter()
@@ -322,12 +324,12 @@ impl History {
             .collect();
         at.windows(2)
             .map(|pair| pair[1].saturating_sub(pair[0]))
-            .filter(|gap| *gap >= least)
+            .filter(|gap| *gap >= minimum)
             .collect()
     }
 
-    /// Longest time during which two reigns both acknowledged: last of the older one after the first
-    /// of the newer one. With it the rows of the older that came too late.
+    /// The longest time for which an older timeline kept acknowledging after a newer one started
+    /// to, and the rows acknowledged in that time.
     pub fn overlap(&self) -> (Duration, Vec<Row>) {
         let mut first: BTreeMap<u32, Duration> = BTreeMap::new();
         for row in &self.rows {
@@ -348,36 +350,33 @@ impl History {
         (worst, late)
     }
 
-    /// Acknowledged rows that a server does not have.
-    ///
-    /// # Errors
-    /// The server could not be read.
+    /// The acknowledged rows that a server lacks.
     pub async fn missing(&self, client: &Client) -> Result<Vec<Row>> {
         let sql = "SELECT writer || ' ' || number FROM written";
         let present = sql::column(client, sql, Duration::from_secs(30)).await?;
         let mut found = BTreeSet::new();
         for line in &present {
-            let (writer, number) = line.split_once(' ').context("two numbers")?;
+            let (writer, number) = line.split_once(' ').context("expected two numbers")?;
             found.insert((writer.parse::<u32>()?, number.parse::<i64>()?));
         }
-        let is_gone = |row: &&Row| !found.contains(&(row.writer, row.number));
-        Ok(self.rows.iter().filter(is_gone).cloned().collect())
+        let is_missing = |row: &&Row| !found.contains(&(row.writer, row.number));
+        Ok(self.rows.iter().filter(is_missing).cloned().collect())
     }
 
-    /// Timelines that acknowledged, in order.
+    /// The timelines on which rows were acknowledged.
     pub fn timelines(&self) -> BTreeSet<u32> {
         self.rows.iter().map(|row| row.timeline).collect()
     }
 
-    /// How often the reign went to another server: a reign that nobody was acknowledged in is not
-    /// seen, and a new reign of the same server is no change.
+    /// How often the primary moved to another server. Timelines without acknowledgements and new
+    /// timelines on the same server do not count.
     pub fn changes_of_primary(&self) -> usize {
-        let reigns: BTreeMap<u32, &str> = self
+        let by_timeline: BTreeMap<u32, &str> = self
             .rows
             .iter()
             .map(|row| (row.timeline, row.server.as_str()))
             .collect();
-        let servers: Vec<&str> = reigns.into_values().collect();
+        let servers: Vec<&str> = by_timeline.into_values().collect();
         servers.windows(2).filter(|pair| pair[0] != pair[1]).count()
     }
 
@@ -392,10 +391,7 @@ impl History {
     }
 }
 
-/// Fails when two reigns acknowledged at the same time.
-///
-/// # Errors
-/// They did.
+/// Fails if two primaries acknowledged rows at the same time.
 pub fn require_no_overlap(history: &History) -> Result<()> {
     let (overlap, late) = history.overlap();
     if late.is_empty() {
@@ -440,12 +436,12 @@ mod tests {
         assert_eq!(
             rows.outage(ms(300), ms(2000)),
             ms(1000),
-            "nothing came after 1000"
+            "no rows after 1000 ms"
         );
         assert_eq!(
             rows.outage(ms(5000), ms(7000)),
             ms(2000),
-            "nothing came at all"
+            "no rows in the interval"
         );
     }
 

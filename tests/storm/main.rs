@@ -1,4 +1,4 @@
-//! `cargo xtask storm`: random changes of settings, good and bad, with failovers in between.
+//! `cargo xtask storm`: random valid and invalid settings changes, mixed with failovers.
 
 use std::process::ExitCode;
 
@@ -6,20 +6,20 @@ use anyhow::Result;
 use clap::Parser;
 use cluster_tests::storm::{self, Storm};
 
-/// A storm of settings.
+/// Apply random settings changes under load, and check the outcome of each.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask storm")]
 struct Arguments {
-    /// How many changes are asked for.
+    /// Submit this many changes.
     #[arg(long, default_value_t = 500)]
     changes: u32,
-    /// How often the primary's host is lost.
+    /// Kill the primary's host this many times.
     #[arg(long, default_value_t = 10)]
     failovers: u32,
-    /// `restart --pending` after so many changes.
+    /// Run `restart --pending` after this many changes.
     #[arg(long, default_value_t = 50)]
     roll_every: u32,
-    /// Which changes.
+    /// Generate the changes from this seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
@@ -34,15 +34,16 @@ fn main() -> Result<ExitCode> {
     };
     let outcome = storm::run("storm", &storm, &|line| println!("{line}"));
     match &outcome {
-        Ok(seen) => println!(
-            "taken: {}, refused: {}, unknown at once: {}, rolls: {}, taken back: {}, rows acknowledged: {}, missing: 0",
-            seen.taken, seen.refused, seen.unknown, seen.rolls, seen.taken_back, seen.rows
+        Ok(counts) => println!(
+            "accepted: {}, rejected: {}, outcome unknown: {}, rolling restarts: {}, \
+             reverted: {}, rows acknowledged: {}, missing: 0",
+            counts.taken, counts.refused, counts.unknown, counts.rolls, counts.taken_back, counts.rows
         ),
-        Err(error) => println!("BROKEN: {error:#}"),
+        Err(error) => println!("error: {error:#}"),
     }
     println!(
         "{}; repeat: cargo xtask storm --changes {} --failovers {} --roll-every {} --seed {}",
-        if outcome.is_ok() { "good" } else { "NOT GOOD" },
+        if outcome.is_ok() { "passed" } else { "FAILED" },
         arguments.changes,
         arguments.failovers,
         arguments.roll_every,

@@ -1,9 +1,7 @@
-//! `cargo xtask bench throughput`: what the manager costs in transactions. pgbench against our cluster
-//! and against plain PostgreSQL with a hand-made standby set of the same kind, in turns, so that
-//! whatever else the machine does hits both.
+//! `cargo xtask bench throughput`: measures Matriarch's overhead by running pgbench alternately
+//! against a managed cluster and an equivalent unmanaged one, so that background load affects both.
 //!
-//! Judged is the ratio within a pair of runs, never a figure alone. Figures of a development build
-//! mean nothing.
+//! Only the ratio within a pair of runs is meaningful, and only for a release build.
 
 mod pairs;
 mod plain;
@@ -14,17 +12,17 @@ use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
 use cluster_tests::Wanted;
 
-/// Which durability is compared.
+/// The durability mode to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Mode {
-    /// Nobody is waited for, on either side.
+    /// Asynchronous replication.
     Async,
-    /// Every commit is confirmed by `--k` of two standbys, on both sides.
+    /// Every commit waits for `--k` of two standbys.
     Sync,
 }
 
 impl Mode {
-    /// As settings have it.
+    /// The value of the `mode` setting.
     pub fn word(self) -> &'static str {
         match self {
             Mode::Async => "async",
@@ -33,61 +31,61 @@ impl Mode {
     }
 }
 
-/// Compares pgbench on our cluster with plain PostgreSQL.
+/// Compare pgbench throughput on Matriarch and on plain PostgreSQL.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench throughput")]
 pub struct Arguments {
-    /// Only these modes.
+    /// Measure only these modes.
     #[arg(long, value_enum)]
     mode: Vec<Mode>,
-    /// Pairs of runs in each mode.
+    /// Run this many pairs in each mode.
     #[arg(long, default_value_t = 15)]
     pairs: usize,
-    /// Length of a run.
+    /// Run each side of a pair for this many seconds.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Slices of the two runs of a pair that take turns, so that what else the machine does hits both.
+    /// Interleave the two runs of a pair in this many slices, so that background load affects both.
     #[arg(long, default_value_t = 15)]
     slices: u64,
-    /// Length of the run before the first pair, on each side, which counts for nothing.
+    /// Warm up each side for this many seconds.
     #[arg(long, default_value_t = 10)]
     warm: u64,
-    /// pgbench's clients.
+    /// Use this many pgbench clients.
     #[arg(long, default_value_t = 8)]
     clients: u32,
-    /// pgbench's threads.
+    /// Use this many pgbench threads.
     #[arg(long, default_value_t = 2)]
     threads: u32,
-    /// pgbench's scale.
+    /// Use this pgbench scale factor.
     #[arg(long, default_value_t = 20)]
     scale: u32,
-    /// Only one side is up at a time: each is started before its run, and warmed. Slower, without
-    /// slices, and the other side costs nothing meanwhile.
+    /// Run only one cluster at a time, restarted and warmed up before each run. Slower and without
+    /// slices, but the idle cluster uses no CPU.
     #[arg(long)]
     alone: bool,
-    /// Standbys that confirm, of two.
+    /// Wait for this many of the two standbys.
     #[arg(long, default_value_t = 1)]
     k: u32,
-    /// `fast`, `lan` or `wan`.
+    /// Use this timing preset: `fast`, `lan` or `wan`.
     #[arg(long, default_value = "lan")]
     preset: String,
-    /// PostgreSQL major; none is the distribution's.
+    /// Use this PostgreSQL major version instead of the distribution's.
     #[arg(long)]
     major: Option<u32>,
-    /// Print the report only; leave docs/internals/benchmarks.md alone.
+    /// Print the report without updating docs/internals/benchmarks.md.
     #[arg(long)]
     dry_run: bool,
 }
 
 impl Arguments {
-    /// The hosts of one side, with nothing on them yet.
+    /// The cluster configuration that both sides share.
     fn wanted(&self, name: &str) -> Wanted {
-        let mut wanted = Wanted::new(name).preset(&self.preset);
-        wanted.major = self.major;
-        wanted
+        let mut builder = Wanted::new(name).preset(&self.preset);
+        builder.major = self.major;
+        builder
     }
 
-    /// How many slices a run has.
+    /// The number of slices per run.
     fn slices(&self) -> u64 {
         match self.alone {
             true => 1,
@@ -95,12 +93,12 @@ impl Arguments {
         }
     }
 
-    /// Length of a slice, seconds.
+    /// The length of a slice, in seconds.
     fn slice(&self) -> u64 {
         self.seconds / self.slices()
     }
 
-    /// How many confirm in a mode.
+    /// The number of standbys that a commit waits for.
     fn confirmations(&self, mode: Mode) -> u32 {
         match mode {
             Mode::Async => 0,
@@ -113,15 +111,15 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(
         arguments.pairs > 0 && arguments.seconds > 0,
-        "at least one pair of a second"
+        "--pairs and --seconds must be at least 1"
     );
     ensure!(
         arguments.slices > 0 && arguments.seconds.is_multiple_of(arguments.slices),
-        "--seconds {} cannot be cut into {} slices of whole seconds",
+        "--seconds {} is not divisible into {} slices",
         arguments.seconds,
         arguments.slices
     );
-    ensure!((1..=2).contains(&arguments.k), "there are two standbys");
+    ensure!((1..=2).contains(&arguments.k), "--k must be 1 or 2");
     let modes = match arguments.mode.is_empty() {
         true => Mode::value_variants().to_vec(),
         false => arguments.mode.clone(),

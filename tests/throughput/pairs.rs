@@ -1,4 +1,4 @@
-//! Pairs of runs in alternating order, on both sides.
+//! Runs pgbench in pairs, alternating between the two clusters.
 
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ use cluster_tests::{Cluster, PATIENCE, benchmarks};
 use crate::plain::Plain;
 use crate::{Arguments, Mode};
 
-/// What pgbench said of one run, or of its slices together.
+/// The result of one pgbench run, or of its combined slices.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
-    /// Transactions a second, without the time to connect.
+    /// Transactions per second, excluding connection time.
     pub tps: f64,
     /// Mean latency, milliseconds.
     pub latency_ms: f64,
 }
 
 impl Run {
-    /// Slices of one length as one run: the latency is that of all transactions.
+    /// Combines slices of equal length; latency is weighted by transactions.
     fn of(slices: &[Run]) -> Run {
-        let total: f64 = slices.iter().map(|it| it.tps).sum();
-        let waited: f64 = slices.iter().map(|it| it.tps * it.latency_ms).sum();
+        let total: f64 = slices.iter().map(|slice| slice.tps).sum();
+        let waited: f64 = slices.iter().map(|slice| slice.tps * slice.latency_ms).sum();
         Run {
             tps: total / slices.len() as f64,
             latency_ms: waited / total,
@@ -32,31 +32,32 @@ impl Run {
     }
 }
 
-/// Two runs that took turns.
+/// One run on each cluster.
 #[derive(Clone, Debug)]
 pub struct Pair {
     /// On plain PostgreSQL.
     pub plain: Run,
-    /// On our cluster.
+    /// On Matriarch.
     pub ours: Run,
-    /// Ours was first.
+    /// Whether Matriarch ran first.
     pub ours_first: bool,
-    /// Load average of the last minute before the pair.
+    /// The one-minute load average before the pair.
     pub load: String,
 }
 
 /// All pairs of a mode.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// Which.
+    /// The durability mode.
     pub mode: Mode,
     /// The pairs.
     pub pairs: Vec<Pair>,
-    /// `synchronous_standby_names` on our primary.
+    /// `synchronous_standby_names` on the Matriarch primary.
     pub names: String,
-    /// How many parameters both sides were given alike.
+    /// The number of parameters copied to the plain cluster.
     pub parameters: usize,
-    /// Share of one core that our idle daemons and guards took while plain PostgreSQL ran.
+    /// The share of one core that the idle daemons and guards used while plain PostgreSQL was
+    /// measured.
     pub idle_share: f64,
     /// File system of the data directories.
     pub volume: String,
@@ -68,19 +69,19 @@ struct Sides<'a> {
     mode: Mode,
     ours: Cluster,
     plain: Plain,
-    /// Time of our daemons on a processor while plain PostgreSQL ran, and how long it ran.
+    /// The daemons' CPU time while plain PostgreSQL was measured, and the elapsed time.
     idle: (Duration, Duration),
 }
 
-/// Runs a campaign on two clusters of its own.
+/// Creates both clusters and measures all pairs of a mode.
 pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
     let k = arguments.confirmations(mode);
-    let wanted = arguments.wanted("bench-ours").mode(mode.word());
-    let wanted = match mode {
-        Mode::Async => wanted,
-        Mode::Sync => wanted.setting(&format!("k = {k}")),
+    let builder = arguments.wanted("bench-ours").mode(mode.word());
+    let builder = match mode {
+        Mode::Async => builder,
+        Mode::Sync => builder.setting(&format!("k = {k}")),
     };
-    let ours = wanted.start().context("start our cluster")?;
+    let ours = builder.start().context("start the Matriarch cluster")?;
     let primary = wait_ready(mode, arguments, &ours)?;
     let plain = Plain::start(arguments, &ours, primary, k)?;
     let mut campaign = Campaign {
@@ -91,10 +92,10 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
         idle_share: 0.0,
         volume: volume_of(&ours)?,
     };
-    for (side, place) in [(&plain.hosts, 0), (&ours, primary)] {
+    for (side, index) in [(&plain.hosts, 0), (&ours, primary)] {
         let scale = arguments.scale.to_string();
-        pgbench(side, place, &["-i", "-q", "-s", &scale]).context("fill")?;
-        measure(side, place, arguments, arguments.warm)?;
+        pgbench(side, index, &["-i", "-q", "-s", &scale]).context("fill")?;
+        measure(side, index, arguments, arguments.warm)?;
     }
     let mut sides = Sides {
         arguments,
@@ -109,8 +110,8 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
     }
     for number in 0..arguments.pairs {
         let pair = sides.pair(number % 2 == 1)?;
-        let (word, of) = (mode.word(), arguments.pairs);
-        eprintln!("{word} {}/{of}: {pair:?}", number + 1);
+        let (mode_name, total) = (mode.word(), arguments.pairs);
+        eprintln!("{mode_name} {}/{total}: {pair:?}", number + 1);
         campaign.pairs.push(pair);
     }
     campaign.idle_share = sides.idle.0.as_secs_f64() / sides.idle.1.as_secs_f64();
@@ -120,8 +121,8 @@ pub fn run(mode: Mode, arguments: &Arguments) -> Result<Campaign> {
     Ok(campaign)
 }
 
-/// Waits until everybody streams and, in `sync`, both standbys are in the rule: the second one joins
-/// after half a minute. The primary.
+/// Waits until both standbys stream and, in `sync` mode, are in the sync quorum, which the second
+/// joins after 30 seconds. Returns the primary.
 fn wait_ready(mode: Mode, arguments: &Arguments, ours: &Cluster) -> Result<usize> {
     let standbys = ours.database_count() - 1;
     match arguments.confirmations(mode) {
@@ -144,7 +145,7 @@ impl Sides<'_> {
             }
         };
         for slice in 0..self.arguments.slices() {
-            // Who was second in one is first in the next: a drift hits both alike.
+            // Swap the order in each slice, so that drift affects both sides equally.
             let ours_now = ours_first == (slice % 2 == 0);
             if ours_now {
                 ours.push(self.on_ours(ready.as_ref())?);
@@ -165,18 +166,19 @@ impl Sides<'_> {
         })
     }
 
-    /// Our primary, and the rule its commits go by, once all is as the mode wants it.
+    /// Waits until the Matriarch cluster is ready; returns its primary and
+    /// `synchronous_standby_names`.
     fn ready(&self) -> Result<(usize, String)> {
         let primary = wait_ready(self.mode, self.arguments, &self.ours)?;
         Ok((primary, self.ours.rule_on(primary)?.text))
     }
 
-    /// Another rule or another primary would be another benchmark.
+    /// A change of primary or sync quorum would invalidate the measurement.
     fn require_unchanged(&self, before: &(usize, String)) -> Result<()> {
         let now = self.ours.rule_on(before.0)?.text;
         ensure!(
             self.ours.primaries() == [before.0] && now == before.1,
-            "the rule became {now:?}, {}",
+            "the primary or the sync quorum changed: {now:?}, {}",
             self.ours.seen()
         );
         Ok(())
@@ -199,7 +201,7 @@ impl Sides<'_> {
         Ok(run)
     }
 
-    /// Nothing is asked of our cluster around a slice: plain PostgreSQL is asked nothing either.
+    /// Runs no status queries around a slice, because the plain cluster gets none either.
     fn on_ours(&mut self, ready: Option<&(usize, String)>) -> Result<Run> {
         if let Some((primary, _)) = ready {
             return measure(&self.ours, *primary, self.arguments, self.arguments.slice());
@@ -214,19 +216,19 @@ impl Sides<'_> {
         Ok(run)
     }
 
-    /// As a power cut does: all members at once.
+    /// Kills all hosts.
     fn stop_ours(&mut self) -> Result<()> {
         self.ours.members.iter_mut().try_for_each(|m| m.kill_host())
     }
 }
 
-/// So that no run pays for the checkpoint of the one before.
-fn checkpoint(side: &Cluster, place: usize) -> Result<()> {
-    side.sql(place, "CHECKPOINT").map(|_| ())
+/// Keeps a run from paying for the previous run's checkpoint.
+fn checkpoint(side: &Cluster, index: usize) -> Result<()> {
+    side.sql(index, "CHECKPOINT").map(|_| ())
 }
 
-fn measure(side: &Cluster, place: usize, arguments: &Arguments, seconds: u64) -> Result<Run> {
-    let words = [
+fn measure(side: &Cluster, index: usize, arguments: &Arguments, seconds: u64) -> Result<Run> {
+    let options = [
         "-c".to_owned(),
         arguments.clients.to_string(),
         "-j".to_owned(),
@@ -234,35 +236,35 @@ fn measure(side: &Cluster, place: usize, arguments: &Arguments, seconds: u64) ->
         "-T".to_owned(),
         seconds.to_string(),
     ];
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    parse(&pgbench(side, place, &words)?)
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    parse(&pgbench(side, index, &options)?)
 }
 
-fn pgbench(side: &Cluster, place: usize, words: &[&str]) -> Result<String> {
-    let member = &side.members[place];
+fn pgbench(side: &Cluster, index: usize, options: &[&str]) -> Result<String> {
+    let member = &side.members[index];
     let mut command = side.clients.command(&member.bin.join("pgbench"));
     command.env("PGPASSWORD", cluster_tests::config::PASSWORD);
     command.args(["-h", &member.host.address, "-U", "postgres"]);
-    command.args(words).arg("postgres");
+    command.args(options).arg("postgres");
     Host::run(command)
 }
 
-fn parse(said: &str) -> Result<Run> {
+fn parse(output: &str) -> Result<Run> {
     let number = |label: &str| {
-        let line = said.lines().find_map(|line| line.strip_prefix(label));
+        let line = output.lines().find_map(|line| line.strip_prefix(label));
         let word = line.and_then(|rest| rest.split_whitespace().next());
         word.and_then(|word| word.parse::<f64>().ok())
-            .with_context(|| format!("no {label:?} in: {said}"))
+            .with_context(|| format!("no {label:?} in: {output}"))
     };
     let failed = number("number of failed transactions: ").unwrap_or(0.0);
-    ensure!(failed == 0.0, "transactions failed: {said}");
+    ensure!(failed == 0.0, "transactions failed: {output}");
     Ok(Run {
         tps: number("tps = ")?,
         latency_ms: number("latency average = ")?,
     })
 }
 
-/// Time our daemons and guards have been on a processor so far.
+/// The total CPU time of the daemons and guards so far.
 fn busy(ours: &Cluster) -> Result<Duration> {
     let costs = ours.members.iter().map(|m| cost::of_host(&m.host, OURS));
     costs.map(|cost| Ok(cost?.busy)).sum()
@@ -280,12 +282,12 @@ mod tests {
 
     #[test]
     fn what_pgbench_says_is_read_and_failures_are_no_result() {
-        let said = "number of clients: 8\nnumber of failed transactions: 0 (0.000%)\n\
+        let output = "number of clients: 8\nnumber of failed transactions: 0 (0.000%)\n\
                     latency average = 9.811 ms\ninitial connection time = 14.1 ms\n\
                     tps = 815.4 (without initial connection time)\n";
-        let run = parse(said).expect("a run");
+        let run = parse(output).expect("valid output");
         assert!((run.tps - 815.4).abs() < 1e-9 && (run.latency_ms - 9.811).abs() < 1e-9);
-        assert!(parse(&said.replace("transactions: 0", "transactions: 3")).is_err());
+        assert!(parse(&output.replace("transactions: 0", "transactions: 3")).is_err());
         assert!(parse("").is_err());
     }
 

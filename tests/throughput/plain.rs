@@ -1,6 +1,5 @@
-//! The other side: the same PostgreSQL with two standbys, made and started by hand as its manual says,
-//! without any manager. Every parameter that is not a place or a name is taken from the running
-//! primary it is compared with.
+//! The unmanaged cluster: a primary with two standbys, set up as the PostgreSQL manual describes.
+//! All parameters except paths and names are copied from the Matriarch primary.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,7 +11,7 @@ use cluster_tests::{Cluster, Member, PATIENCE, wait_until};
 
 use crate::Arguments;
 
-/// Places, names, and what only a manager needs to be different.
+/// Parameters that are not copied: paths, names, and those that only a cluster manager needs.
 const OWN: &[&str] = &[
     "cluster_name",
     "config_file",
@@ -31,71 +30,71 @@ const OWN: &[&str] = &[
     "unix_socket_directories",
 ];
 
-/// Everything that was set on the primary, with its unit.
+/// Selects every parameter that is set on the primary, with its unit.
 const SET: &str = "SELECT name || '=' || current_setting(name) FROM pg_settings \
                    WHERE source IN ('configuration file', 'command line', 'global', 'database', 'user') \
                    AND context <> 'internal' ORDER BY name";
 
 /// A running primary with two standbys.
 pub struct Plain {
-    /// The hosts; the first has the primary.
+    /// The hosts; the first runs the primary.
     pub hosts: Cluster,
-    /// The parameters both sides have.
+    /// The parameters that both clusters share.
     pub parameters: BTreeMap<String, String>,
 }
 
 impl Plain {
-    /// Makes and starts it in the image of `ours`.
+    /// Creates and starts the cluster with the configuration of `ours`.
     pub fn start(arguments: &Arguments, ours: &Cluster, primary: usize, k: u32) -> Result<Self> {
         let hosts = arguments.wanted("bench-plain").make()?;
         let mut parameters = BTreeMap::new();
         for line in ours.sql(primary, SET)? {
-            let (name, value) = line.split_once('=').context("a name and a value")?;
-            // A dot: what a manager notes in its server; nobody else reads it.
+            let (name, value) = line.split_once('=').context("expected name=value")?;
+            // Names with a dot are clusterd's own markers.
             if !OWN.contains(&name) && !name.contains('.') {
                 parameters.insert(name.to_owned(), value.to_owned());
             }
         }
         let plain = Self { hosts, parameters };
         plain.make_primary(ours, primary)?;
-        for place in 1..plain.hosts.members.len() {
-            plain.make_standby(place)?;
+        for index in 1..plain.hosts.members.len() {
+            plain.make_standby(index)?;
         }
         plain.confirm_by(k)?;
         Ok(plain)
     }
 
-    /// As a power cut does: all three at once.
+    /// Kills all hosts.
     pub fn stop(&self) -> Result<()> {
         let members = &self.hosts.members;
         members.iter().try_for_each(|member| member.host.kill_all())
     }
 
-    /// Starts what was stopped, and waits until `k` confirm again.
+    /// Restarts the servers and waits until commits wait for `k` standbys again.
     pub fn start_again(&self, k: u32) -> Result<()> {
         self.hosts.members.iter().try_for_each(start)?;
         self.confirm_by(k)
     }
 
     fn make_primary(&self, ours: &Cluster, primary: usize) -> Result<()> {
-        let ask = |sql: &str| Ok::<_, anyhow::Error>(ours.sql(primary, sql)?.concat());
-        let segment = ask("SELECT setting::bigint / 1048576 || '' FROM pg_settings \
+        let query = |sql: &str| Ok::<_, anyhow::Error>(ours.sql(primary, sql)?.concat());
+        let segment = query("SELECT setting::bigint / 1048576 || '' FROM pg_settings \
                            WHERE name = 'wal_segment_size'")?;
-        let locale = ask("SELECT datcollate FROM pg_database WHERE datname = 'postgres'")?;
-        let mut words = vec![
+        let locale = query("SELECT datcollate FROM pg_database WHERE datname = 'postgres'")?;
+        let mut options = vec![
             "--username=postgres".to_owned(),
             "--auth=trust".to_owned(),
             format!("--wal-segsize={segment}"),
             format!("--locale={locale}"),
-            format!("--encoding={}", ask("SHOW server_encoding")?),
+            format!("--encoding={}", query("SHOW server_encoding")?),
         ];
-        if ask("SHOW data_checksums")? == "on" {
-            words.push("--data-checksums".to_owned());
+        if query("SHOW data_checksums")? == "on" {
+            options.push("--data-checksums".to_owned());
         }
         let member = &self.hosts.members[0];
         let mut initdb = member.host.command_as_postgres(&member.bin.join("initdb"));
-        initdb.args(&words).arg("-D").arg(member.data_dir());
-        Host::run(initdb).context("make the plain primary")?;
+        initdb.args(&options).arg("-D").arg(member.data_dir());
+        Host::run(initdb).context("initialize the plain primary")?;
         write_private(
             &member.data_dir().join("pg_hba.conf"),
             "local all all trust\nhost all all 0.0.0.0/0 trust\nhost replication all 0.0.0.0/0 trust\n",
@@ -104,8 +103,8 @@ impl Plain {
         start(member)
     }
 
-    fn make_standby(&self, place: usize) -> Result<()> {
-        let (upstream, member) = (&self.hosts.members[0], &self.hosts.members[place]);
+    fn make_standby(&self, index: usize) -> Result<()> {
+        let (upstream, member) = (&self.hosts.members[0], &self.hosts.members[index]);
         let slot = format!(
             "SELECT pg_create_physical_replication_slot('{}')",
             member.name
@@ -124,7 +123,7 @@ impl Plain {
             "stream",
         ]);
         copy.arg("-D").arg(member.data_dir());
-        Host::run(copy).context("copy the plain primary")?;
+        Host::run(copy).context("clone the plain primary")?;
         let follow = format!(
             "primary_conninfo = 'host={} port=5432 user=postgres application_name={name}'\n\
              primary_slot_name = '{name}'\n",
@@ -137,7 +136,7 @@ impl Plain {
         start(member)
     }
 
-    /// Waits until both stream; then commits wait for `k` of them.
+    /// Waits until both standbys stream, then makes commits wait for `k` of them.
     fn confirm_by(&self, k: u32) -> Result<()> {
         let names: Vec<String> = self.hosts.members[1..]
             .iter()
@@ -159,15 +158,14 @@ impl Plain {
         }
     }
 
-    fn wait_for(&self, sql: &str, wanted: &str) -> Result<()> {
+    fn wait_for(&self, sql: &str, expected: &str) -> Result<()> {
         wait_until(sql, PATIENCE, || match self.hosts.sql(0, sql) {
-            Ok(found) if found.concat() == wanted => Ok(()),
-            seen => Err(format!("{seen:?}")),
+            Ok(found) if found.concat() == expected => Ok(()),
+            other => Err(format!("{other:?}")),
         })
     }
 
-    /// The whole of `postgresql.conf`: what initdb wrote is replaced, so both sides have the same
-    /// built-in defaults beneath.
+    /// Replaces initdb's `postgresql.conf`, so that both clusters start from the built-in defaults.
     fn configure(&self, member: &Member, more: &str) -> Result<()> {
         let mut text = String::new();
         for (name, value) in &self.parameters {
@@ -189,15 +187,15 @@ fn names_count(hosts: &Cluster) -> String {
     (hosts.members.len() - 1).to_string()
 }
 
-/// Files written here belong to root at first.
+/// Changes the owner of the files that root wrote to `postgres`.
 fn own(member: &Member) -> Result<()> {
-    let mut own = std::process::Command::new("chown");
-    own.args(["-R", "postgres:postgres"]).arg(member.data_dir());
-    Host::run(own).map(drop)
+    let mut chown = std::process::Command::new("chown");
+    chown.args(["-R", "postgres:postgres"]).arg(member.data_dir());
+    Host::run(chown).map(drop)
 }
 
 fn start(member: &Member) -> Result<()> {
-    // Through a shell, because the server keeps what pg_ctl was given as standard output.
+    // Redirect stdout in a shell, because the server would keep pg_ctl's pipe open.
     let command = format!(
         "exec {} -D {} -w -t 60 -l {} start >/dev/null",
         member.bin.join("pg_ctl").display(),
@@ -209,6 +207,6 @@ fn start(member: &Member) -> Result<()> {
     let started = Host::run(shell);
     let log = member.volume().join("server.log");
     started.with_context(|| cluster_tests::logs::tail(&log, 20))?;
-    ensure!(member.postmaster_pid().is_ok(), "it did not start");
+    ensure!(member.postmaster_pid().is_ok(), "the server did not start");
     Ok(())
 }

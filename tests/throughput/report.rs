@@ -1,4 +1,4 @@
-//! The section of `docs/internals/benchmarks.md`.
+//! Formats the throughput section of `docs/internals/benchmarks.md`.
 
 use std::fmt::Write as _;
 
@@ -13,24 +13,25 @@ fn heading(arguments: &Arguments) -> String {
     format!("## Throughput, preset `{}`\n", arguments.preset)
 }
 
-/// The whole section.
+/// Renders the section.
 pub fn text(arguments: &Arguments, campaigns: &[Campaign]) -> String {
     let mut text = String::new();
     let up = match arguments.alone {
-        true => "only one side is up at a time, started anew before each run",
-        false => "both clusters are up all the time",
+        true => "only one cluster runs at a time, restarted before each run",
+        false => "both clusters run throughout",
     };
     let _ = writeln!(text, "{}", heading(arguments));
     let _ = writeln!(
         text,
-        "`pgbench -c {} -j {} -T {}` at scale {}, against our primary and against plain PostgreSQL: the same \
-         version, the same parameters as read from our running primary, the same `initdb` options, two \
-         standbys made with `pg_basebackup`, each with a slot, nobody to manage them, and in mode `sync` \
-         the same `ANY k` of both. Runs in pairs, in {} slices that take turns, the order changing from slice \
-         to slice and from pair to pair, a checkpoint before each pair, after {} s of warming; {}. The ratio is ours to \
-         plain, within a pair; its median with the interval that holds it with 95 % confidence (order \
-         statistics). Not the same on both sides: places and names; slots of the standbys on each other; \
-         the marks and probes our daemon writes; whatever clusterd and its guard cost.\n",
+        "`pgbench -c {} -j {} -T {}` at scale {}, against Matriarch and against plain \
+         PostgreSQL with the same version, parameters and `initdb` options, two unmanaged \
+         standbys with replication slots, and in mode `sync` the same `ANY k`. Runs are \
+         paired and interleaved in {} slices in alternating order, with a checkpoint before \
+         each pair and {} s of warm-up; {}. The ratio is Matriarch to plain within a pair, \
+         given as the median with its 95 % confidence interval (order statistics). The \
+         clusters differ in paths and names, the standbys' slots for each other, the \
+         daemon's marker and probe writes, and the resources that clusterd and its guard \
+         use.\n",
         arguments.clients,
         arguments.threads,
         arguments.seconds,
@@ -70,15 +71,15 @@ fn line(campaign: &Campaign) -> String {
 }
 
 fn whole(estimate: Option<Estimate>) -> String {
-    estimate.map_or("–".to_owned(), |it| format!("{:.0}", it.median))
+    estimate.map_or("–".to_owned(), |estimate| format!("{:.0}", estimate.median))
 }
 
 fn ratio(estimate: Option<Estimate>) -> String {
     match estimate {
         None => "–".to_owned(),
-        Some(it) => match it.interval {
-            Some((low, high)) => format!("{:.3} ({low:.3}–{high:.3})", it.median),
-            None => format!("{:.3} (too few pairs)", it.median),
+        Some(estimate) => match estimate.interval {
+            Some((low, high)) => format!("{:.3} ({low:.3}–{high:.3})", estimate.median),
+            None => format!("{:.3} (too few pairs)", estimate.median),
         },
     }
 }
@@ -105,10 +106,11 @@ fn notes(campaign: &Campaign) -> String {
         names => format!("`{names}`"),
     };
     format!(
-        "`{}`: `synchronous_standby_names` {names}; {} parameters alike; data directories on {}. While \
-         plain PostgreSQL ran, our idle daemons and guards took {:.1} % of one core, which favours the \
-         ratio by at most that. Load average before each pair: {}. Transactions a second, plain/ours, ← \
-         where ours was first: {}.",
+        "`{}`: `synchronous_standby_names` {names}; {} identical parameters; data \
+         directories on {}. While plain PostgreSQL was measured, the idle daemons and guards \
+         used {:.1} % of one core, which favours the ratio by at most that much. Load \
+         average before each pair: {}. Transactions per second, plain/Matriarch, ← where \
+         Matriarch ran first: {}.",
         campaign.mode.word(),
         campaign.parameters,
         campaign.volume,
@@ -118,7 +120,7 @@ fn notes(campaign: &Campaign) -> String {
     )
 }
 
-/// Puts the section into `docs/internals/benchmarks.md`, in place of the one of the same preset.
+/// Replaces the section with the same heading in `docs/internals/benchmarks.md`.
 pub fn write(arguments: &Arguments, text: &str) -> Result<()> {
     benchmarks::write_section(&heading(arguments), text)
 }

@@ -1,17 +1,16 @@
-//! The median of paired ratios and its 95 % interval by order statistics: nothing is assumed about
-//! how the ratios are distributed.
+//! The median of paired ratios, with a distribution-free 95 % confidence interval from order
+//! statistics.
 
-/// A median and the interval that holds it with 95 % confidence, as far as the number of values
-/// allows one.
+/// A median with its 95 % confidence interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Estimate {
-    /// The middle value.
+    /// The median.
     pub median: f64,
-    /// Lower and upper end; none = fewer than six values.
+    /// The lower and upper bound; `None` with fewer than six values.
     pub interval: Option<(f64, f64)>,
 }
 
-/// Estimates the median of these values; none = no value.
+/// Estimates the median; `None` if there are no values.
 pub fn estimate(values: &[f64]) -> Option<Estimate> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -49,14 +48,14 @@ mod tests {
     /// Source: tables of the sign test.
     #[test]
     fn ranks_are_those_of_the_sign_test() {
-        for (n, wanted) in [
+        for (n, expected) in [
             (5, None),
             (6, Some(1)),
             (15, Some(4)),
             (20, Some(6)),
             (40, Some(14)),
         ] {
-            assert_eq!(rank(n), wanted, "{n} values");
+            assert_eq!(rank(n), expected, "{n} values");
         }
     }
 

@@ -1,5 +1,5 @@
-/* The file system that a path is on takes nothing more and forgets what it had not written, as its host's power cut
- * would make it. Everybody who uses it gets EIO until it is mounted again. ext4 and XFS can do that. */
+/* Simulates a power loss: shuts down the file system at a path without flushing it. All I/O on it
+ * fails with EIO until it is remounted. Supported by ext4 and XFS. */
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -8,10 +8,10 @@
 #define GOING_DOWN _IOR('X', 125, uint32_t)
 #define WITHOUT_LOG 2
 
-int main(int count, char **words) {
+int main(int argc, char **argv) {
     uint32_t how = WITHOUT_LOG;
-    int place = count == 2 ? open(words[1], O_RDONLY | O_DIRECTORY) : -1;
-    if (place < 0 || ioctl(place, GOING_DOWN, &how) != 0) {
+    int fd = argc == 2 ? open(argv[1], O_RDONLY | O_DIRECTORY) : -1;
+    if (fd < 0 || ioctl(fd, GOING_DOWN, &how) != 0) {
         perror("cut_power");
         return 1;
     }

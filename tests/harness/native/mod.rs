@@ -1,5 +1,5 @@
-//! What takes the C library or the kernel by their own names: two short programs in C, compiled where they are
-//! needed. Rust cannot be linked without a C compiler, so there is one.
+//! Two small C helpers for faults that need direct access to libc or the kernel. They are compiled
+//! on demand; a C compiler is available because Rust needs one for linking.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -7,19 +7,16 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-/// One of them.
+/// A C helper.
 #[derive(Clone, Copy, Debug)]
 pub enum Program {
-    /// A library to preload.
+    /// A preloaded library that skews the clock.
     WrongClock,
-    /// A program that takes a path.
+    /// An executable that shuts down the file system at a path.
     CutPower,
 }
 
-/// Compiles one into a file.
-///
-/// # Errors
-/// No C compiler.
+/// Compiles a helper to the file `into`.
 pub fn compile(program: Program, into: &Path) -> Result<()> {
     let (source, flags): (_, &[&str]) = match program {
         Program::WrongClock => (include_str!("wrong_clock.c"), &["-shared", "-fPIC"]),
@@ -32,12 +29,12 @@ pub fn compile(program: Program, into: &Path) -> Result<()> {
         .stdin(Stdio::piped())
         .spawn()
         .context("start the C compiler (cc)")?;
-    let mut input = child.stdin.take().context("its input")?;
+    let mut input = child.stdin.take().context("no stdin pipe")?;
     input
         .write_all(source.as_bytes())
         .context("write to the C compiler")?;
     drop(input);
-    let ended = child.wait().context("wait for the C compiler")?;
-    ensure!(ended.success(), "the C compiler refused {program:?}");
+    let status = child.wait().context("wait for the C compiler")?;
+    ensure!(status.success(), "could not compile {program:?}");
     Ok(())
 }

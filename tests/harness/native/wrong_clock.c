@@ -1,5 +1,6 @@
-/* A clock that is wrong, for one process: preloaded, it answers in place of the C library. How wrong stands in a
- * file that a test writes to while the process runs (tests/harness/clocks.rs). Children are not given it. */
+/* Skews the clock of one process by replacing clock_gettime through LD_PRELOAD. The skew is read from
+ * a file that the test updates while the process runs (tests/harness/faults/clocks.rs). Child
+ * processes are not affected. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdint.h>
@@ -12,7 +13,7 @@
 
 #define SECOND 1000000000LL
 
-/* Nanoseconds; `parts` of a million are added to each since `since`. */
+/* Offsets in nanoseconds, and a drift of `parts` per million that starts at `since`. */
 struct wrong {
     int64_t wall, shift, since, parts;
 };
@@ -30,14 +31,14 @@ __attribute__((constructor)) static void find(void) {
     close(file);
 }
 
-static int64_t right(clockid_t clock) {
+static int64_t real_time(clockid_t clock) {
     struct timespec now = {0};
     syscall(SYS_clock_gettime, clock, &now);
     return now.tv_sec * SECOND + now.tv_nsec;
 }
 
-/* The file may be written to this moment: read until two answers are the same. */
-static struct wrong look(void) {
+/* The file may be written concurrently, so read until two reads agree. */
+static struct wrong read_skew(void) {
     struct wrong one, two;
     do {
         one = *wrong;
@@ -50,7 +51,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     int answer = syscall(SYS_clock_gettime, clock, time);
     if (answer != 0 || wrong == NULL)
         return answer;
-    struct wrong by = look();
+    struct wrong by = read_skew();
     int64_t now = time->tv_sec * SECOND + time->tv_nsec;
     switch (clock) {
     case CLOCK_REALTIME:
@@ -63,7 +64,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     case CLOCK_BOOTTIME:
         now += by.shift;
         if (by.parts != 0)
-            now += (right(CLOCK_MONOTONIC) - by.since) / 1000 * by.parts / 1000;
+            now += (real_time(CLOCK_MONOTONIC) - by.since) / 1000 * by.parts / 1000;
         break;
     }
     time->tv_sec = now / SECOND;

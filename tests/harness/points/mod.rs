@@ -56,12 +56,12 @@ const FROM_INCREMENTAL: &str = "exact, from an incremental backup";
 /// # Errors
 /// The history could not be built. A wrong restore is a finding, not an error.
 pub fn run(campaign: &Campaign) -> Result<Outcome> {
-    let mut wanted = Wanted::new("restores").repository().production(Profile {
+    let mut builder = Wanted::new("restores").repository().production(Profile {
         long_seconds: 2,
         ..Profile::from_seed(campaign.seed)
     });
-    wanted.major = campaign.major;
-    let cluster = wanted.start()?;
+    builder.major = campaign.major;
+    let cluster = builder.start()?;
     cluster.ctl(&["settings", "set", "--yes", "incrementals=6"])?;
     cluster.make_table()?;
     let mut options = cluster.writer_options(2);

@@ -1,32 +1,32 @@
-//! Random changes of settings, good and bad.
+//! Generates random settings changes, both valid and invalid.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng as _, RngExt as _};
 
-/// What a change must come to.
+/// The expected outcome of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Taken.
+    /// Accepted.
     Good,
-    /// Refused, and nothing changed.
+    /// Rejected without any effect.
     Bad,
-    /// Taken, and found out by the first start: then it is taken back.
+    /// Accepted, but reverted once PostgreSQL fails to start with it.
     TooMuch,
 }
 
-/// One `settings set`.
+/// One `clusterctl settings set` command.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// What it must come to.
+    /// The expected outcome.
     pub fate: Fate,
-    /// For one member only.
+    /// The member that the change is limited to.
     pub member: Option<String>,
-    /// `KEY=VALUE`.
+    /// `KEY=VALUE` arguments.
     pub assignments: Vec<String>,
 }
 
-/// Parameters that take effect without a restart, by which the end is judged.
+/// Reloadable parameters that are verified at the end of a run.
 pub const JUDGED: [&str; 5] = [
     "work_mem",
     "random_page_cost",
@@ -53,31 +53,31 @@ const BAD: [&str; 15] = [
     "slots.clusterd_x=physical",
 ];
 
-/// The next one.
-pub fn draw(dice: &mut StdRng, members: &[String]) -> Change {
-    match dice.random_range(0..20) {
+/// Generates a random change.
+pub fn draw(rng: &mut StdRng, members: &[String]) -> Change {
+    match rng.random_range(0..20) {
         0 => Change {
             fate: Fate::TooMuch,
             member: None,
             assignments: vec!["parameters.shared_buffers=7TB".to_owned()],
         },
-        1..=6 => bad(dice, members),
-        7..=10 => of_member(dice, members),
+        1..=6 => bad(rng, members),
+        7..=10 => of_member(rng, members),
         _ => Change {
             fate: Fate::Good,
             member: None,
-            assignments: several(dice, members),
+            assignments: several(rng, members),
         },
     }
 }
 
-fn bad(dice: &mut StdRng, members: &[String]) -> Change {
-    let wrong = *BAD.choose(dice).unwrap_or(&BAD[0]);
-    let mut assignments = vec![wrong.to_owned()];
-    if dice.random_bool(0.5) {
-        // What is good beside it must not be taken either.
-        let good = several(dice, members);
-        let is_other = |it: &String| it.split('=').next() != wrong.split('=').next();
+fn bad(rng: &mut StdRng, members: &[String]) -> Change {
+    let invalid = *BAD.choose(rng).unwrap_or(&BAD[0]);
+    let mut assignments = vec![invalid.to_owned()];
+    if rng.random_bool(0.5) {
+        // Valid assignments in the same command must be rejected too.
+        let good = several(rng, members);
+        let is_other = |assignment: &String| assignment.split('=').next() != invalid.split('=').next();
         assignments.extend(good.into_iter().filter(is_other));
     }
     Change {
@@ -87,39 +87,39 @@ fn bad(dice: &mut StdRng, members: &[String]) -> Change {
     }
 }
 
-fn of_member(dice: &mut StdRng, members: &[String]) -> Change {
-    let number = dice.random_range(1..64);
-    let assignment = match dice.random_range(0..5) {
+fn of_member(rng: &mut StdRng, members: &[String]) -> Change {
+    let number = rng.random_range(1..64);
+    let assignment = match rng.random_range(0..5) {
         0 => format!("parameters.work_mem={number}MB"),
         1 => "parameters.work_mem=".to_owned(),
         2 => format!("failover_priority={}", 1 + number % 3),
-        // Not `noloadbalance`: a member that answers 503 on purpose would count as one that is not ready.
+        // Not `noloadbalance`: the member would return 503 and be counted as not ready.
         3 => format!("clonefrom={}", number % 2 == 0),
         _ => "failover_priority=".to_owned(),
     };
     Change {
         fate: Fate::Good,
-        member: members.choose(dice).cloned(),
+        member: members.choose(rng).cloned(),
         assignments: vec![assignment],
     }
 }
 
-fn several(dice: &mut StdRng, members: &[String]) -> Vec<String> {
+fn several(rng: &mut StdRng, members: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
-    for _ in 0..dice.random_range(1..=3) {
-        let one = good(dice, members);
+    for _ in 0..rng.random_range(1..=3) {
+        let one = good(rng, members);
         let key = one.split('=').next().unwrap_or_default();
-        if !found.iter().any(|it| it.split('=').next() == Some(key)) {
+        if !found.iter().any(|existing| existing.split('=').next() == Some(key)) {
             found.push(one);
         }
     }
     found
 }
 
-fn good(dice: &mut StdRng, members: &[String]) -> String {
-    let number = dice.random_range(1..60_u32);
-    let member = members.choose(dice).cloned().unwrap_or_default();
-    match dice.random_range(0..15) {
+fn good(rng: &mut StdRng, members: &[String]) -> String {
+    let number = rng.random_range(1..60_u32);
+    let member = members.choose(rng).cloned().unwrap_or_default();
+    match rng.random_range(0..15) {
         0 => format!("parameters.work_mem={number}MB"),
         1 => "parameters.work_mem=".to_owned(),
         2 => format!("parameters.random_page_cost={}", 1 + number % 4),
@@ -131,7 +131,7 @@ fn good(dice: &mut StdRng, members: &[String]) -> String {
         5 => format!("standby.parameters.max_standby_streaming_delay={number}s"),
         6 => format!("parameters.max_connections={}", 110 + number),
         7 => format!("parameters.shared_buffers={}MB", 32 + number),
-        8 => format!("k={}", 1 + dice.next_u32() % 2),
+        8 => format!("k={}", 1 + rng.next_u32() % 2),
         9 => format!("seal_patience={}s", 1 + number % 3),
         10 => format!("zones.{member}=zone{}", number % 3),
         11 => format!("standby.hba.{number}=host all nobody_{number} all reject"),

@@ -1,7 +1,9 @@
-//! A storm of settings: random changes, good and bad, with hosts of primaries lost in between, while clients
-//! write. Every bad one is refused and changes nothing; what PostgreSQL cannot start with is taken back; at
-//! the end everybody is healthy, has the parameters that the settings name, and no acknowledged row is
-//! missing.
+//! The settings storm: random valid and invalid settings changes under write load, mixed with
+//! failovers.
+//!
+//! Invalid changes must be rejected without effect, and values that prevent PostgreSQL from
+//! starting must be reverted. At the end, every member must be healthy, have the configured
+//! parameters, and no acknowledged row may be missing.
 
 mod changes;
 
@@ -16,65 +18,63 @@ use crate::{Cluster, PATIENCE, Wanted, wait_until};
 
 pub use changes::{Change, Fate, draw};
 
-/// Exit codes of clusterctl.
+/// The exit code of `clusterctl` for a rejected request.
 pub const REFUSED: i32 = 3;
 const UNREACHABLE: i32 = 4;
 const TIMED_OUT: i32 = 5;
 
-/// What to do.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Storm {
-    /// How many changes.
+    /// The number of changes.
     pub changes: u32,
-    /// How often the primary's host is lost.
+    /// How often the primary's host is killed.
     pub failovers: u32,
-    /// `restart --pending` after so many changes.
+    /// The number of changes between runs of `restart --pending`.
     pub roll_every: u32,
-    /// Which changes.
+    /// Selects the changes.
     pub seed: u64,
 }
 
-/// What was seen.
+/// The counts of a successful run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outcome {
-    /// Changes that were taken.
+    /// Accepted changes.
     pub taken: u32,
-    /// Bad ones that were refused.
+    /// Rejected invalid changes.
     pub refused: u32,
-    /// Changes of which nobody knew at once what became: asked while there was no leader.
+    /// Changes with an unknown outcome, requested while there was no leader.
     pub unknown: u32,
-    /// Rolls that went through.
+    /// Completed rolling restarts.
     pub rolls: u32,
-    /// Rolls that ended because PostgreSQL could not start, after which the parameter was taken back.
+    /// Parameter changes that were reverted because PostgreSQL could not start.
     pub taken_back: u32,
     /// Acknowledged rows.
     pub rows: usize,
 }
 
-/// The key that is set to more than there is.
+/// The key that is set to more memory than the machine has.
 const TOO_MUCH: &str = "parameters.shared_buffers";
 
 type Rows = BTreeMap<String, String>;
 
-/// Runs it; `say` is told how far it is.
-///
-/// # Errors
-/// The cluster, the harness, or a promise that was broken: which change, and what came of it.
-pub fn run(name: &str, storm: &Storm, say: &dyn Fn(&str)) -> Result<Outcome> {
+/// Runs a storm and calls `progress` with status lines. An error names the change that failed a
+/// check.
+pub fn run(name: &str, storm: &Storm, progress: &dyn Fn(&str)) -> Result<Outcome> {
     let mut cluster = Wanted::new(name).preset("fast").start()?;
     cluster.wait_healthy(PATIENCE)?;
     let writers = cluster.start_writers(2)?;
-    let members: Vec<String> = cluster.members.iter().map(|it| it.name.clone()).collect();
-    let mut dice = StdRng::seed_from_u64(storm.seed);
+    let members: Vec<String> = cluster.members.iter().map(|member| member.name.clone()).collect();
+    let mut rng = StdRng::seed_from_u64(storm.seed);
     let mut outcome = Outcome::default();
     let every = storm.changes / (storm.failovers + 1).max(1);
     for number in 1..=storm.changes {
-        let change = changes::draw(&mut dice, &members);
+        let change = changes::draw(&mut rng, &members);
         set(&cluster, &change, &mut outcome)
             .with_context(|| format!("change {number}: {change:?}"))?;
         if storm.failovers > 0 && number % every.max(1) == 0 && number < storm.changes {
-            fail_over(&mut cluster, &mut dice, &members, &mut outcome)?;
-            say(&format!("{number} changes: {outcome:?}"));
+            fail_over(&mut cluster, &mut rng, &members, &mut outcome)?;
+            progress(&format!("{number} changes: {outcome:?}"));
         }
         if number % storm.roll_every.max(1) == 0 {
             roll(&cluster, &mut outcome)?;
@@ -95,7 +95,7 @@ pub fn run(name: &str, storm: &Storm, say: &dyn Fn(&str)) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// The settings as rows.
+/// The current settings by key.
 fn shown(cluster: &Cluster) -> Result<Rows> {
     let text = cluster.ctl(&["settings", "show", "-o", "tsv"])?;
     let rows = text.lines().skip(1);
@@ -105,26 +105,27 @@ fn shown(cluster: &Cluster) -> Result<Rows> {
         .collect())
 }
 
-/// The same without what is taken back whenever a member happens to start.
+/// The settings without the oversized key, which may be reverted whenever a member starts.
 fn compared(cluster: &Cluster) -> Result<Rows> {
     let mut rows = shown(cluster)?;
     rows.remove(TOO_MUCH);
     Ok(rows)
 }
 
-/// A member that came back has started meanwhile: with it goes all that had changed while it was away.
+/// Whether the daemon recently reverted settings. A returning member that fails to start reverts
+/// everything that changed while it was down.
 fn was_just_taken_back(cluster: &Cluster) -> Result<bool> {
     let history = cluster.ctl(&["settings", "history", "-o", "json"])?;
     let history: Vec<serde_json::Value> = serde_json::from_str(&history)?;
-    let by_itself = |it: &serde_json::Value| {
-        it["by"]
+    let is_automatic = |revision: &serde_json::Value| {
+        revision["by"]
             .as_str()
             .is_some_and(|by| by.starts_with("clusterd: "))
     };
-    Ok(history.iter().rev().take(3).any(by_itself))
+    Ok(history.iter().rev().take(3).any(is_automatic))
 }
 
-/// What the settings are after a good change.
+/// The expected settings after an accepted change.
 fn after(before: &Rows, change: &Change) -> Rows {
     let mut rows = before.clone();
     for assignment in &change.assignments {
@@ -141,72 +142,69 @@ fn after(before: &Rows, change: &Change) -> Rows {
     rows
 }
 
-/// Asks for it, and says how that ended.
-///
-/// # Errors
-/// `clusterctl` could not be started.
+/// Submits a change, and returns the exit code and stderr of `clusterctl`.
 pub fn ask(cluster: &Cluster, change: &Change) -> Result<(i32, String)> {
-    let mut words = vec!["settings", "set", "--yes"];
+    let mut arguments = vec!["settings", "set", "--yes"];
     if let Some(member) = &change.member {
-        words.extend(["--member", member]);
+        arguments.extend(["--member", member]);
     }
-    words.extend(change.assignments.iter().map(String::as_str));
-    let output = cluster.ctl_command(&words)?.output()?;
+    arguments.extend(change.assignments.iter().map(String::as_str));
+    let output = cluster.ctl_command(&arguments)?.output()?;
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     Ok((output.status.code().unwrap_or(-1), text))
 }
 
 fn set(cluster: &Cluster, change: &Change, outcome: &mut Outcome) -> Result<()> {
     let before = compared(cluster)?;
-    let (code, said) = ask(cluster, change)?;
+    let (code, stderr) = ask(cluster, change)?;
     let now = compared(cluster)?;
-    let mut wanted = match change.fate {
+    let mut expected = match change.fate {
         Fate::Bad => before.clone(),
         Fate::Good | Fate::TooMuch => after(&before, change),
     };
-    wanted.remove(TOO_MUCH);
+    expected.remove(TOO_MUCH);
     match (code, change.fate) {
         (0, Fate::Good | Fate::TooMuch) => outcome.taken += 1,
         (REFUSED, Fate::Bad) => outcome.refused += 1,
         (UNREACHABLE | TIMED_OUT, _) => {
             outcome.unknown += 1;
             ensure!(
-                now == before || now == wanted,
-                "half of it was taken: {now:?}"
+                now == before || now == expected,
+                "the change was partially applied: {now:?}"
             );
             return Ok(());
         }
-        _ => bail!("ended with {code}: {said}"),
+        _ => bail!("clusterctl exited with {code}: {stderr}"),
     }
-    if now != wanted && was_just_taken_back(cluster)? {
+    if now != expected && was_just_taken_back(cluster)? {
         outcome.taken_back += 1;
         return Ok(());
     }
-    ensure!(now == wanted, "{now:?} instead of {wanted:?}");
+    ensure!(now == expected, "{now:?} instead of {expected:?}");
     ensure!(
-        change.fate != Fate::Bad || said.contains(": "),
-        "no reason: {said}"
+        change.fate != Fate::Bad || stderr.contains(": "),
+        "rejected without a reason: {stderr}"
     );
     Ok(())
 }
 
-/// The primary's host is lost, and changes are asked for while nobody leads or serves; then it comes back.
+/// Kills the primary's host, submits changes during the failover, then restarts the host.
 fn fail_over(
     cluster: &mut Cluster,
-    dice: &mut StdRng,
+    rng: &mut StdRng,
     members: &[String],
     outcome: &mut Outcome,
 ) -> Result<()> {
     let old = cluster.wait_primary(PATIENCE)?;
     cluster.members[old].kill_host()?;
-    for _ in 0..dice.random_range(1..4) {
-        let change = changes::draw(dice, members);
-        let (code, said) = ask(cluster, &change)?;
+    for _ in 0..rng.random_range(1..4) {
+        let change = changes::draw(rng, members);
+        let (code, stderr) = ask(cluster, &change)?;
         match code {
             0 if change.fate != Fate::Bad => outcome.taken += 1,
             REFUSED if change.fate == Fate::Bad => outcome.refused += 1,
             UNREACHABLE | TIMED_OUT => outcome.unknown += 1,
-            code => bail!("{change:?}, while {old} was lost, ended with {code}: {said}"),
+            code => bail!("{change:?}, while member {old} was down, exited with {code}: {stderr}"),
         }
     }
     cluster.wait_other_primary(old, PATIENCE)?;
@@ -215,21 +213,22 @@ fn fail_over(
     Ok(())
 }
 
-/// Whatever waits for a restart gets it; what cannot be started with is taken back.
+/// Applies pending restarts. If PostgreSQL cannot start with the oversized value, waits for its
+/// revert.
 fn roll(cluster: &Cluster, outcome: &mut Outcome) -> Result<()> {
     cluster.wait_healthy(2 * PATIENCE)?;
-    let words = ["restart", "--pending", "--yes", "--timeout", "10min"];
-    let output = cluster.ctl_command(&words)?.output()?;
+    let arguments = ["restart", "--pending", "--yes", "--timeout", "10min"];
+    let output = cluster.ctl_command(&arguments)?.output()?;
     if output.status.success() {
         outcome.rolls += 1;
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(
-        said.contains("could not start with") && said.contains("shared_buffers = 7TB"),
-        "a roll failed: {said}"
+        stderr.contains("could not start with") && stderr.contains("shared_buffers = 7TB"),
+        "rolling restart failed: {stderr}"
     );
-    wait_until("it is taken back", PATIENCE, || {
+    wait_until("the setting to be reverted", PATIENCE, || {
         let rows = shown(cluster).map_err(|error| format!("{error:#}"))?;
         match rows.values().any(|value| value == "7TB") {
             false => Ok(()),
@@ -240,35 +239,35 @@ fn roll(cluster: &Cluster, outcome: &mut Outcome) -> Result<()> {
     cluster.wait_healthy(2 * PATIENCE).map(drop)
 }
 
-/// Every member has the parameters that the settings name for it.
+/// Checks that every member runs with its configured parameters.
 fn judge(cluster: &Cluster, primary: usize) -> Result<()> {
     let rows = shown(cluster)?;
-    for (place, member) in cluster.members.iter().enumerate() {
-        let role = if place == primary {
+    for (index, member) in cluster.members.iter().enumerate() {
+        let role = if index == primary {
             "primary"
         } else {
             "standby"
         };
         for name in changes::JUDGED {
-            let places = [
+            let keys = [
                 format!("members.{}.parameters.{name}", member.name),
                 format!("{role}.parameters.{name}"),
                 format!("parameters.{name}"),
             ];
-            let Some(wanted) = places.iter().find_map(|key| rows.get(key)) else {
+            let Some(expected) = keys.iter().find_map(|key| rows.get(key)) else {
                 continue;
             };
-            let what = format!("{name} = {wanted} on {}", member.name);
-            // PostgreSQL shows it in its own unit: it compares.
-            let question = format!(
-                "SELECT (current_setting('{name}') = '{wanted}' OR \
-                 (SELECT setting FROM pg_settings WHERE name = '{name}') = '{wanted}')::text"
+            let what = format!("{name} = {expected} on {}", member.name);
+            // Also accept the value in the parameter's base unit, which `pg_settings` shows.
+            let query = format!(
+                "SELECT (current_setting('{name}') = '{expected}' OR \
+                 (SELECT setting FROM pg_settings WHERE name = '{name}') = '{expected}')::text"
             );
             let limit = Duration::from_secs(20);
             wait_until(&what, limit, || {
-                let shown = cluster.sql(place, &format!("SHOW {name}"));
+                let shown = cluster.sql(index, &format!("SHOW {name}"));
                 let shown = shown.map_err(|error| format!("{error:#}"))?.concat();
-                let same = cluster.sql(place, &question);
+                let same = cluster.sql(index, &query);
                 match same
                     .map_err(|error| format!("{error:#}"))?
                     .concat()
