@@ -3,6 +3,8 @@
 //! Linux lets a debugger stop a process at each of its system calls: between any two of them the
 //! disk can be looked at, and the process killed. No library has to be put into PostgreSQL.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
@@ -12,8 +14,13 @@ use nix::sys::ptrace;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use tempfile::TempDir;
+use tokio::task::JoinHandle;
 
 use crate::place::LIMIT;
+
+/// A `HeldTool` waits while this file exists.
+const HOLD: &str = "hold";
 
 /// Kills `pid` at the first system call before or after which `is_time` says so.
 pub fn kill_when(pid: i32, mut is_time: impl FnMut() -> bool) -> Result<()> {
@@ -62,23 +69,77 @@ fn stop_when(pid: i32, mut is_time: impl FnMut(Pid) -> Result<bool>) -> Result<P
     }
 }
 
-/// Waits until a tool works on this data directory; its process.
-pub fn wait_for_tool(tool: &str, data_dir: &Path) -> Result<i32> {
-    let begin = Instant::now();
-    let place = data_dir.display().to_string();
-    loop {
-        for entry in Path::new("/proc").read_dir()?.flatten() {
-            let words = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
-            let words = String::from_utf8_lossy(&words).into_owned();
-            let program = words.split('\0').next().unwrap_or_default();
-            if program.ends_with(tool)
-                && words.contains(&place)
-                && let Some(pid) = entry.file_name().to_str().and_then(|it| it.parse().ok())
-            {
-                return Ok(pid);
+/// A `bin` directory in which one tool can be held at its start. Without that, a short run could end
+/// before the test has attached to it.
+pub struct HeldTool {
+    directory: TempDir,
+}
+
+impl HeldTool {
+    /// Mirrors `bin`. Only a run of `tool` whose arguments contain `argument` can be held.
+    pub fn new(bin: &Path, tool: &str, argument: &str) -> Result<HeldTool> {
+        let directory = tempfile::tempdir()?;
+        fs::set_permissions(&directory, Permissions::from_mode(0o755))?;
+        for entry in bin.read_dir()? {
+            let entry = entry?;
+            if entry.file_name() != tool {
+                symlink(entry.path(), directory.path().join(entry.file_name()))?;
             }
         }
-        ensure!(begin.elapsed() < LIMIT, "{tool} never ran");
+        let script = format!(
+            "#!/bin/sh\n\
+             case \"$*\" in *{argument}*) while [ -e '{}' ]; do sleep 0.01; done;; esac\n\
+             exec '{}' \"$@\"\n",
+            directory.path().join(HOLD).display(),
+            bin.join(tool).display(),
+        );
+        let wrapper = directory.path().join(tool);
+        fs::write(&wrapper, script)?;
+        fs::set_permissions(&wrapper, Permissions::from_mode(0o755))?;
+        Ok(HeldTool { directory })
+    }
+
+    /// The directory to use instead of `bin`.
+    pub fn bin(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Kills the tool's next run at the first system call at which `is_time` returns true.
+    pub fn kill_next_run(
+        &self,
+        mut is_time: impl FnMut() -> bool + Send + 'static,
+    ) -> Result<JoinHandle<Result<()>>> {
+        let (bin, hold) = (self.bin().to_owned(), self.bin().join(HOLD));
+        fs::write(&hold, "")?;
+        Ok(tokio::task::spawn_blocking(move || {
+            kill_when(wait_for_wrapper(&bin)?, || {
+                // The first call comes after attaching.
+                let _ = fs::remove_file(&hold);
+                is_time()
+            })
+        }))
+    }
+}
+
+/// Returns the PID of the shell that runs a script in `bin`.
+fn wait_for_wrapper(bin: &Path) -> Result<i32> {
+    let prefix = format!("/bin/sh\0{}/", bin.display());
+    let read = |pid: i32, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}"));
+    let is_wrapper = |pid: i32| read(pid, "cmdline").is_ok_and(|line| line.starts_with(&prefix));
+    let begin = Instant::now();
+    loop {
+        // Only a held shell has a child. A child has its parent's command line until it executes `sleep`.
+        for entry in Path::new("/proc").read_dir()?.flatten() {
+            if let Ok(pid) = entry.file_name().to_string_lossy().parse::<i32>()
+                && let Ok(status) = read(pid, "status")
+                && let Some(parent) = status.lines().find_map(|line| line.strip_prefix("PPid:"))
+                && let Ok(parent) = parent.trim().parse()
+                && is_wrapper(parent)
+            {
+                return Ok(parent);
+            }
+        }
+        ensure!(begin.elapsed() < LIMIT, "the tool never ran");
         std::thread::sleep(Duration::from_millis(1));
     }
 }

@@ -5,7 +5,7 @@ use cluster_core::model::member::PendingRestart;
 use cluster_core::model::{Lsn, TimelineId};
 use clusterd::postgres::ConfigInputs;
 
-use crate::interrupted::{kill_when, wait_for_tool};
+use crate::interrupted::HeldTool;
 use crate::place::{LIMIT, Server, on_every_major};
 
 fn wants(server: &Server, name: &str, value: &str) -> ConfigInputs {
@@ -159,23 +159,22 @@ fn a_standby_that_crashed_starts_with_what_it_had_until_it_ends_cleanly() {
 #[test]
 fn a_run_that_is_killed_leaves_a_server_that_starts_as_ever() {
     on_every_major(|bin| async move {
-        let a = Server::new(&bin, "a").await?;
+        let tool = HeldTool::new(&bin, "postgres", "--single")?;
+        let a = Server::new(tool.bin(), "a").await?;
         a.bootstrap().await?;
         let lower = wants(&a, "max_connections", "40");
         a.postgres.apply_config(&lower).await?;
         let start = stop_cleanly(&a, TimelineId(2)).await?;
-        let data_dir = a.data_dir();
-        let killer = std::thread::spawn(move || {
-            let control = data_dir.join("global/pg_control");
-            let before = std::fs::read(&control)?;
-            let pid = wait_for_tool("postgres", &data_dir)?;
-            kill_when(pid, || std::fs::read(&control).is_ok_and(|it| it != before))?;
-            anyhow::Ok(data_dir.join("standby.signal").exists())
-        });
+        let control = a.data_dir().join("global/pg_control");
+        let signal = a.data_dir().join("standby.signal");
+        let before = std::fs::read(&control)?;
+        let killer = tool.kill_next_run(move || {
+            !signal.exists() && std::fs::read(&control).is_ok_and(|now| now != before)
+        })?;
         let run = a.postgres.lower_parameters(&lower, TimelineId(2), start);
-        assert!(run.await.is_err(), "it was killed");
-        let had_signal = killer.join().expect("no panic")?;
-        assert!(!had_signal, "it was in the middle of it");
+        let result = run.await;
+        killer.await??;
+        assert!(result.is_err(), "it was killed");
         // As if the daemon had died with it.
         let _ = std::fs::remove_file(a.data_dir().join("standby.signal"));
         assert!(start_sealed(&a, &lower).await? >= start);

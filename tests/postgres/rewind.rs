@@ -8,7 +8,7 @@ use clusterd::postgres::{ConfigInputs, Error, Postgres, Promotion, Supervisor, W
 
 use tokio::time::Instant;
 
-use crate::interrupted::{kill_when, wait_for_tool};
+use crate::interrupted::HeldTool;
 use crate::place::{LIMIT, Server, on_every_major};
 
 /// A has crashed with rows that B never saw; B is the primary of timeline 3.
@@ -278,24 +278,22 @@ fn an_interrupted_rewind_is_never_started_and_a_clone_cures_it() {
 #[test]
 fn x18_a_rewind_killed_in_the_middle_is_never_started() {
     on_every_major(|bin| async move {
+        let tool = HeldTool::new(&bin, "pg_rewind", "--no-ensure-shutdown")?;
         for moment in ["copying", "copied"] {
-            let (a, b, promotion) = diverged(&bin).await?;
+            let (a, b, promotion) = diverged(tool.bin()).await?;
             a.start().await?;
             a.wait_end_of_wal().await?;
             a.stop().await?;
             let data = a.data_dir();
             let copied = data.join("postgresql.auto.conf");
             let before = copied.metadata()?.modified()?;
-            let killer = tokio::task::spawn_blocking(move || {
-                let pid = wait_for_tool("pg_rewind", &data)?;
-                kill_when(pid, || match moment {
-                    "copying" => copied
-                        .metadata()
-                        .and_then(|it| it.modified())
-                        .is_ok_and(|now| now != before),
-                    _ => data.join("backup_label").exists(),
-                })
-            });
+            let killer = tool.kill_next_run(move || match moment {
+                "copying" => copied
+                    .metadata()
+                    .and_then(|it| it.modified())
+                    .is_ok_and(|now| now != before),
+                _ => data.join("backup_label").exists(),
+            })?;
             let upstream = b.upstream(&a, 2);
             let ended = a
                 .postgres
