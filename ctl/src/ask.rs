@@ -117,7 +117,9 @@ fn done_report(description: &str, id: &str, last: &AskProgress) -> Report {
         (RequestStep::Done, "") => format!("Done: {description}\n"),
         (RequestStep::Done, text) => format!("Done: {text}\n"),
         (_, _) => {
-            format!("Recorded as request {id}: {description}. Follow its progress with `clusterctl status`.\n")
+            format!(
+                "Recorded as request {id}: {description}. Follow its progress with `clusterctl status`.\n"
+            )
         }
     };
     let columns = ["request", "step", "to", "epoch", "text"];
@@ -159,7 +161,8 @@ impl Attempt<'_> {
                 // ID.
                 Ok(Ok(None)) => {}
                 Ok(Err(error)) if error.kind == Kind::Unreachable && !self.was_sent => {
-                    if self.deadline.saturating_duration_since(Instant::now()) < PAUSE || attempt >= 3
+                    if self.deadline.saturating_duration_since(Instant::now()) < PAUSE
+                        || attempt >= 3
                     {
                         return Err(error);
                     }

@@ -142,7 +142,8 @@ impl Client {
     /// # Errors
     /// The member is unreachable or the TLS configuration is invalid.
     pub async fn channel(&self, address: &str) -> Result<Channel, Stop> {
-        let unreachable = |cause: String| Stop::new(Kind::Unreachable, format!("{address}: {cause}"));
+        let unreachable =
+            |cause: String| Stop::new(Kind::Unreachable, format!("{address}: {cause}"));
         let scheme = if self.route == Route::Socket {
             "unix"
         } else if self.places.tls.is_some() {
@@ -167,9 +168,12 @@ impl Client {
             if let Some((certificate, key)) = &tls.identity {
                 config = config.identity(Identity::from_pem(certificate, key));
             }
-            endpoint = endpoint
-                .tls_config(config)
-                .map_err(|error| Stop::new(Kind::Usage, format!("invalid TLS configuration: {}", chain(&error))))?;
+            endpoint = endpoint.tls_config(config).map_err(|error| {
+                Stop::new(
+                    Kind::Usage,
+                    format!("invalid TLS configuration: {}", chain(&error)),
+                )
+            })?;
         }
         // The connect timeout covers TCP only; a frozen member would hang the TLS or HTTP/2
         // handshake.
@@ -195,12 +199,9 @@ impl Client {
                  token_file)",
             ));
         };
-        let value: MetadataValue<Ascii> = format!("Bearer {token}").parse().map_err(|_| {
-            Stop::new(
-                Kind::Usage,
-                "the admin token contains invalid characters",
-            )
-        })?;
+        let value: MetadataValue<Ascii> = format!("Bearer {token}")
+            .parse()
+            .map_err(|_| Stop::new(Kind::Usage, "the admin token contains invalid characters"))?;
         let mut request = Request::new(message);
         request.metadata_mut().insert("authorization", value);
         Ok(request)

@@ -15,7 +15,9 @@ pub fn possible(yes: bool, command: &str) -> Result<(), Stop> {
     }
     Err(Stop::new(
         Kind::Usage,
-        format!("{command} requires confirmation, but there is no terminal; repeat the command with --yes"),
+        format!(
+            "{command} requires confirmation, but there is no terminal; repeat the command with --yes"
+        ),
     ))
 }
 

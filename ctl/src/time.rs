@@ -12,7 +12,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len());
     let (digits, unit) = text.split_at(end);
-    let invalid = || format!("invalid duration `{text}` (expected for example 30, 30s, 250ms, 5min or 1h)");
+    let invalid =
+        || format!("invalid duration `{text}` (expected for example 30, 30s, 250ms, 5min or 1h)");
     let number: u64 = digits.parse().map_err(|_| invalid())?;
     let factor = match unit {
         "ms" => 1,

@@ -581,7 +581,11 @@ async fn maintenance_is_begun_when_no_rule_names_the_member_any_more() {
         stdout(&spared)
     );
     let needed = run(&["on", "n3", "--timeout", "1s"]).await;
-    assert_ended(&needed, 5, "n3 may still acknowledge commits (sync quorum 4)");
+    assert_ended(
+        &needed,
+        5,
+        "n3 may still acknowledge commits (sync quorum 4)",
+    );
     let primary = run(&["on", "n1"]).await;
     assert_ended(&primary, 3, "n1 is the primary");
     let ended = run(&["off", "n2"]).await;
@@ -910,7 +914,11 @@ async fn a_bundle_names_who_is_missing_and_is_made_without_a_token_too() {
     assert_eq!(found[6].1, "the token is ***, and it leaked");
 
     let output = made(None, "two.tar.zst").await;
-    assert_ended(&output, 0, "could not collect configuration, log and control data");
+    assert_ended(
+        &output,
+        0,
+        "could not collect configuration, log and control data",
+    );
     assert_eq!(unpacked(&path("two.tar.zst")).len(), 5);
 
     let again = made(Some("right"), "one.tar.zst").await;

@@ -455,7 +455,10 @@ fn a_long_list_has_every_column_and_why_a_restart_is_pending() {
 #[test]
 fn status_says_what_keeps_wal_from_the_repository_and_since_when() {
     let mut status = calm();
-    let archive = status.members[0].archive.as_mut().expect("an archive status");
+    let archive = status.members[0]
+        .archive
+        .as_mut()
+        .expect("an archive status");
     archive.waiting = 40;
     archive.failure = "could not store `1/wal/00000007`: no space".to_owned();
     archive.failing_since_unix_ms = Some(NOW - 600_000);
@@ -563,7 +566,11 @@ fn overview_says_of_each_member_why_it_is_not_consistent() {
     assert_golden("overview.txt", &in_every_format(&calm));
     assert_eq!(calm.data["is_consistent"], true);
     let others = [bad_night(), two_lost(), v1::Status::default()].map(of);
-    assert!(others.iter().all(|report| report.data["is_consistent"] == false));
+    assert!(
+        others
+            .iter()
+            .all(|report| report.data["is_consistent"] == false)
+    );
     let texts = others.map(|report| report.human);
     assert_golden("overview_bad_nights.txt", &texts.join("\n"));
 }
@@ -573,18 +580,30 @@ fn overview_says_of_each_member_why_it_is_not_consistent() {
 fn one_thing_wrong_is_enough_to_be_inconsistent() {
     type Change = fn(&mut v1::MemberStatus);
     let changes: [(&str, Change); 5] = [
-        ("last seen 60 s ago", |member| member.report_age_ms = Some(60_000)),
+        ("last seen 60 s ago", |member| {
+            member.report_age_ms = Some(60_000)
+        }),
         ("has not reported yet", |member| member.report_age_ms = None),
-        ("on timeline 1, but the cluster is on", |member| member.timeline = Some(1)),
-        ("not following epoch", |member| member.follows_epoch = Some(1)),
-        ("PostgreSQL is starting", |member| member.state = "starting".to_owned()),
+        ("on timeline 1, but the cluster is on", |member| {
+            member.timeline = Some(1)
+        }),
+        ("not following epoch", |member| {
+            member.follows_epoch = Some(1)
+        }),
+        ("PostgreSQL is starting", |member| {
+            member.state = "starting".to_owned()
+        }),
     ];
     for (expected, change) in changes {
         let mut status = calm();
         let standbys = |member: &&mut v1::MemberStatus| member.role() == v1::Role::Standby;
         change(status.members.iter_mut().find(standbys).expect("a standby"));
         let report = overview::report(&StatusView::from(&status), Paint::plain());
-        assert!(report.human.contains(expected), "{expected}: {}", report.human);
+        assert!(
+            report.human.contains(expected),
+            "{expected}: {}",
+            report.human
+        );
         assert_eq!(report.data["is_consistent"], false, "{expected}");
     }
 }
@@ -864,7 +883,10 @@ fn status_in_mode_sync_says_who_confirms_and_why_the_others_do_not() {
         found.writes_wait = true;
     }
     let text = status::render(&StatusView::from(&waits), None, NOW, Paint::plain()).human;
-    assert!(text.contains("none acknowledges: WRITES ARE BLOCKED"), "{text}");
+    assert!(
+        text.contains("none acknowledges: WRITES ARE BLOCKED"),
+        "{text}"
+    );
     assert!(
         text.contains("not synchronous: has confirmed nothing for 1.2 s"),
         "{text}"
@@ -948,7 +970,10 @@ fn settings_in_every_format() {
     let all = [history, diff, same].map(|report| in_every_format(&report));
     assert_golden("settings_revisions.txt", &all.concat());
     let error = against(7, None).expect_err("not kept");
-    assert_eq!(error.text, "revision 7 is not available (retained revisions: 0, 42)");
+    assert_eq!(
+        error.text,
+        "revision 7 is not available (retained revisions: 0, 42)"
+    );
     let text = edit::text(&reply);
     let read = edit::assignments(&text).expect("the displayed text parses");
     let of_member: Vec<&str> = read
@@ -1111,7 +1136,9 @@ fn colours_are_only_added_never_needed() {
 fn no_command_has_an_argument_named_like_a_global_one() {
     fn walk(command: &clap::Command, taken: &[String], found: &mut Vec<String>) {
         for below in command.get_subcommands() {
-            let own = below.get_arguments().map(|argument| argument.get_id().to_string());
+            let own = below
+                .get_arguments()
+                .map(|argument| argument.get_id().to_string());
             found.extend(
                 own.filter(|id| taken.contains(id))
                     .map(|id| format!("{} --{id}", below.get_name())),
@@ -1120,8 +1147,12 @@ fn no_command_has_an_argument_named_like_a_global_one() {
         }
     }
     let all = Arguments::command();
-    let global = all.get_arguments().filter(|argument| argument.is_global_set());
-    let global: Vec<String> = global.map(|argument| argument.get_id().to_string()).collect();
+    let global = all
+        .get_arguments()
+        .filter(|argument| argument.is_global_set());
+    let global: Vec<String> = global
+        .map(|argument| argument.get_id().to_string())
+        .collect();
     assert!(global.contains(&"output".to_owned()), "{global:?}");
     let mut found = Vec::new();
     walk(&all, &global, &mut found);

@@ -93,7 +93,11 @@ fn what_will_not_do_is_told_at_once_and_nothing_is_written() {
         "postgresql.authentication.replication.password: missing",
         "`port` is not a valid port",
     ] {
-        assert!(error.text.contains(expected), "{expected} in {}", error.text);
+        assert!(
+            error.text.contains(expected),
+            "{expected} in {}",
+            error.text
+        );
     }
     bad.members = ["db1", "a=", "b=h", "b=i"].map(str::to_owned).to_vec();
     bad.file = folder.path().join("nowhere.yml");

@@ -33,7 +33,13 @@ fn prints(sources: &[PathBuf]) -> Vec<Option<Print>> {
     let fingerprint = |path: &PathBuf| {
         let metadata = std::fs::metadata(path).ok()?;
         let changed = (metadata.mtime(), metadata.mtime_nsec());
-        Some((metadata.dev(), metadata.ino(), metadata.size(), changed.0, changed.1))
+        Some((
+            metadata.dev(),
+            metadata.ino(),
+            metadata.size(),
+            changed.0,
+            changed.1,
+        ))
     };
     sources.iter().map(fingerprint).collect()
 }
@@ -46,7 +52,8 @@ impl Anew {
     /// The path of the running executable is unknown.
     pub fn remember(sources: Vec<PathBuf>) -> anyhow::Result<Anew> {
         Ok(Anew {
-            program: std::env::current_exe().context("could not determine the path of the clusterd executable")?,
+            program: std::env::current_exe()
+                .context("could not determine the path of the clusterd executable")?,
             arguments: std::env::args_os().skip(1).collect(),
             read: prints(&sources),
             sources,
@@ -73,7 +80,9 @@ impl Anew {
         sys::own_session_as_root(command.as_std_mut());
         let output = tokio::time::timeout(CHECK_LIMIT, command.output()).await;
         let output = output
-            .map_err(|_elapsed| format!("could not read the configuration files within {CHECK_LIMIT:?}"))?
+            .map_err(|_elapsed| {
+                format!("could not read the configuration files within {CHECK_LIMIT:?}")
+            })?
             .map_err(|error| format!("could not run {}: {error}", self.program.display()))?;
         match output.status.success() {
             true => Ok(()),

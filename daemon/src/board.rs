@@ -166,7 +166,9 @@ impl Board {
         let others = self.reports.iter().filter(|(name, _)| **name != self.me);
         let others = others.map(|(name, seen)| (name, &seen.report));
         let all = others.chain([(&self.me, &self.own)]);
-        ArchiveAudit::newest(all.filter_map(|(name, report)| Some((name, report.health.audit.as_ref()?))))
+        ArchiveAudit::newest(
+            all.filter_map(|(name, report)| Some((name, report.health.audit.as_ref()?))),
+        )
     }
 
     /// The latest WAL file that was reported to the primary as archived.
@@ -188,7 +190,9 @@ impl Board {
         };
         epoch_state.holder == self.me
             && epoch_state.is_activated
-            && (lease.holder().may_serve(epoch_state.epoch, now, &self.times)
+            && (lease
+                .holder()
+                .may_serve(epoch_state.epoch, now, &self.times)
                 || mutants::is_on(Mutant::ServesByRole))
             && self.is_open_primary()
             && self

@@ -102,7 +102,10 @@ mod tests {
             tick.tick().await;
             let now = Instant::now();
             let short = after(ms(4));
-            assert!(short >= now + ms(2), "must wait at least half the requested time");
+            assert!(
+                short >= now + ms(2),
+                "must wait at least half the requested time"
+            );
             assert!(short <= Instant::now() + ms(4));
             [after(ms(300)), after(ms(330)), tick.tick().await]
         });

@@ -21,7 +21,10 @@ use crate::postgres::OldServer;
 pub fn next_name(config: &Config) -> anyhow::Result<PathBuf> {
     let state = &config.state_dir;
     if !state.exists() {
-        bail!("state directory {} does not exist: nothing to forget", state.display());
+        bail!(
+            "state directory {} does not exist: nothing to forget",
+            state.display()
+        );
     }
     let running = running(config)?;
     if !running.is_empty() {
@@ -44,7 +47,9 @@ pub fn forget(config: &Config, target: &Path) -> anyhow::Result<()> {
     next_name(config)?;
     std::fs::rename(&config.state_dir, target).with_context(|| {
         let (from, to) = (config.state_dir.display(), target.display());
-        format!("could not rename {from} to {to} (if it is a mount point, move its contents instead)")
+        format!(
+            "could not rename {from} to {to} (if it is a mount point, move its contents instead)"
+        )
     })
 }
 

@@ -42,7 +42,8 @@ pub fn run() -> anyhow::Result<ExitCode> {
         .args(args)
         .spawn()
         .context("could not start clusterd as a child of PID 1")?;
-    let child = Pid::from_raw(i32::try_from(child.id()).context("child process id is out of range")?);
+    let child =
+        Pid::from_raw(i32::try_from(child.id()).context("child process id is out of range")?);
     loop {
         match signals.wait().context("could not wait for a signal")? {
             Signal::SIGCHLD => {

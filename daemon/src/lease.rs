@@ -464,7 +464,10 @@ impl LeaseThread {
         {
             tracing::warn!(epoch = %self.holder.epoch, "the lease is about to expire; stopping PostgreSQL");
             if let Err(error) = self.guard.stop_now() {
-                tracing::warn!(error, "could not request a PostgreSQL shutdown; the guard will kill it");
+                tracing::warn!(
+                    error,
+                    "could not request a PostgreSQL shutdown; the guard will kill it"
+                );
             }
         }
         self.publish();
@@ -639,7 +642,8 @@ mod tests {
             .await
             .expect("the thread runs");
         assert!(
-            calls.lock()
+            calls
+                .lock()
                 .expect("lock")
                 .armed
                 .iter()

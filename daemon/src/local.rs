@@ -51,7 +51,9 @@ pub struct Local {
 }
 
 fn is_primary(state: &ClusterState, me: &MemberName) -> bool {
-    state.granted().is_some_and(|epoch_state| epoch_state.holder == *me)
+    state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.holder == *me)
 }
 
 impl Local {
@@ -97,7 +99,9 @@ impl Local {
             Ok(Ok(Ok(text))) => Ok(text),
             Ok(Ok(Err(error))) => Err(crate::telemetry::chain(&error)),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("pg_controldata did not finish within {CONTROL_LIMIT:?}")),
+            Err(_elapsed) => Err(format!(
+                "pg_controldata did not finish within {CONTROL_LIMIT:?}"
+            )),
         }
     }
 }

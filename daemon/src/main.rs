@@ -119,7 +119,9 @@ fn main() -> ExitCode {
     let takeover_request = flags.wish();
     let result = match takeover_request {
         Wish::DryRun => as_postgres_user(&config, takeover::dry_run(&config)),
-        Wish::None | Wish::TakeOver { .. } => serve(config, &flags.config, takeover_request).map(|()| true),
+        Wish::None | Wish::TakeOver { .. } => {
+            serve(config, &flags.config, takeover_request).map(|()| true)
+        }
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -176,7 +178,9 @@ fn check_config(config: &Config, path: &Path) -> ExitCode {
             eprintln!("clusterd: {}", config::Error::Invalid { path, problems });
             return ExitCode::from(2);
         }
-        Err(error) => eprintln!("clusterd: could not check the PostgreSQL parameters and hba lines: {error:#}"),
+        Err(error) => eprintln!(
+            "clusterd: could not check the PostgreSQL parameters and hba lines: {error:#}"
+        ),
     }
     println!("{} is valid", path.display());
     ExitCode::SUCCESS

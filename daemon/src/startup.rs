@@ -139,7 +139,8 @@ pub fn prepare(config: &Config, mode: Mode) -> anyhow::Result<Prepared> {
         Some(_) => Box::new(GuardDeadline::new(config.guard.socket.clone())),
         None => Box::new(NoGuard),
     };
-    let (lease, orders) = LeaseKeeper::start(deadline, times).context("could not start the lease thread")?;
+    let (lease, orders) =
+        LeaseKeeper::start(deadline, times).context("could not start the lease thread")?;
     let mut not_granted = guard.as_ref().map(missing).unwrap_or_default();
     not_granted.extend(guard.as_ref().and_then(|hello| slow_kill(hello, &times)));
     if let Some(error) = lease.priority_refused() {
@@ -197,7 +198,9 @@ pub async fn reach_guard(config: &Config) -> anyhow::Result<Hello> {
         limit: GUARD_LIMIT,
     };
     match config.guard.started_by {
-        GuardStarter::Daemon => spawn_guard(&options).await.context("could not start clusterd-guard"),
+        GuardStarter::Daemon => spawn_guard(&options)
+            .await
+            .context("could not start clusterd-guard"),
         GuardStarter::Service => wait_for_guard(&options).await,
     }
 }
@@ -282,13 +285,19 @@ fn make_directory(path: &Path, mode: u32, owner: Option<&Account>) -> anyhow::Re
     if path.is_dir() {
         return Ok(());
     }
-    std::fs::create_dir_all(path).with_context(|| format!("could not create directory {}", path.display()))?;
+    std::fs::create_dir_all(path)
+        .with_context(|| format!("could not create directory {}", path.display()))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
         .with_context(|| format!("could not set the permissions of {}", path.display()))?;
     owner.map_or(Ok(()), |account| give(path, account))
 }
 
 fn give(path: &Path, account: &Account) -> anyhow::Result<()> {
-    chown(path, Some(account.uid.as_raw()), Some(account.gid.as_raw()))
-        .with_context(|| format!("could not change the owner of {} to {}", path.display(), account.name))
+    chown(path, Some(account.uid.as_raw()), Some(account.gid.as_raw())).with_context(|| {
+        format!(
+            "could not change the owner of {} to {}",
+            path.display(),
+            account.name
+        )
+    })
 }

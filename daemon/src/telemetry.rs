@@ -528,7 +528,11 @@ mod tests {
         }
         let text = recent.text().expect("buffer is not locked");
         assert!(text.len() <= REMEMBERED && text.len() > REMEMBERED - 2000);
-        assert!(text.lines().last().is_some_and(|last| last.starts_with("999 ")));
+        assert!(
+            text.lines()
+                .last()
+                .is_some_and(|last| last.starts_with("999 "))
+        );
         let held = recent.0.lock().expect("not poisoned");
         assert_eq!(recent.text(), None, "reading must not block");
         drop(held);

@@ -305,7 +305,9 @@ mod tests {
         files.key = write("other.key", other.signing_key.serialize_pem());
         let error = Tls::load(&files).expect_err("refused");
         assert!(
-            error.to_string().contains("security.tls_key: does not match"),
+            error
+                .to_string()
+                .contains("security.tls_key: does not match"),
             "{error}"
         );
     }

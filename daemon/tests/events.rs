@@ -123,7 +123,8 @@ async fn what_is_forgotten_is_said() {
     let events = async |start| {
         let stream = followers.follow(start, true).expect("a free follower slot");
         let events: Vec<_> = stream.collect().await;
-        events.into_iter()
+        events
+            .into_iter()
             .map(|event| event.expect("told"))
             .collect::<Vec<_>>()
     };
@@ -145,7 +146,11 @@ async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
     let timeout = Duration::from_millis(50);
     let followers = Followers::new(world.board.subscribe()).with_patience(timeout);
     let mut slow: Vec<_> = (0..MOST_FOLLOWERS)
-        .map(|_| followers.follow(Start::After(0), false).expect("a free follower slot"))
+        .map(|_| {
+            followers
+                .follow(Start::After(0), false)
+                .expect("a free follower slot")
+        })
         .collect();
     let full = followers.follow(Start::After(0), false).err();
     let full = full.expect("all follower slots are taken");
@@ -163,7 +168,10 @@ async fn places_are_bounded_and_a_slow_reader_loses_its_own_with_a_sentence() {
     let mut fast = fast.expect("a follower slot becomes free");
     assert!(fast.next().await.expect("an event").is_ok());
     let mut events: Vec<_> = slow.remove(0).collect().await;
-    let last = events.pop().expect("something").expect_err("the reason for the disconnect");
+    let last = events
+        .pop()
+        .expect("something")
+        .expect_err("the reason for the disconnect");
     assert!(last.contains("too slow"), "{last}");
     assert!(events.len() < 200 && events.iter().all(Result::is_ok));
 }
@@ -178,7 +186,10 @@ async fn grpc_says_when_all_places_are_taken() {
     for _ in 0..MOST_FOLLOWERS {
         held.push(client.follow(request).await.expect("a free follower slot"));
     }
-    let error = client.follow(request).await.expect_err("no free follower slot");
+    let error = client
+        .follow(request)
+        .await
+        .expect_err("no free follower slot");
     assert_eq!(error.code(), Code::ResourceExhausted);
     let answer = read_until(running.http, "/events", "", "event subscribers").await;
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
@@ -221,7 +232,10 @@ async fn server_sent_events_carry_their_index_and_go_on_after_the_last_one() {
         .filter_map(|line| line.strip_prefix("id: "))
         .collect();
     let wanted = [last.index, last.index + 1].map(|index| index.to_string());
-    assert!(ids.iter().zip(&wanted).all(|(id, index)| id == index), "{seen}");
+    assert!(
+        ids.iter().zip(&wanted).all(|(id, index)| id == index),
+        "{seen}"
+    );
     let mut data = seen.lines().filter_map(|line| line.strip_prefix("data: "));
     let event: Value = serde_json::from_str(data.next_back().expect("an event")).expect("JSON");
     let names = [
@@ -257,7 +271,9 @@ async fn the_page_is_one_document_that_runs_nothing_else() {
     let (head, page) = get(&running, "/ui").await;
     assert!(head.starts_with("HTTP/1.0 200"), "{head}");
     let nonce = head.split("script-src 'nonce-").nth(1);
-    let nonce = nonce.and_then(|rest| rest.split('\'').next()).expect("a nonce");
+    let nonce = nonce
+        .and_then(|rest| rest.split('\'').next())
+        .expect("a nonce");
     assert_eq!(page.matches(&format!("nonce=\"{nonce}\"")).count(), 2);
     assert!(
         head.contains("default-src 'none'") && !head.contains("unsafe"),
@@ -378,7 +394,10 @@ async fn one_member_is_explained_and_an_unknown_one_is_refused() {
     assert!(first.text.contains("first failover candidate"));
     let error = client.explain(member("x")).await.expect_err("unknown");
     assert_eq!(error.code(), Code::FailedPrecondition);
-    assert_eq!(error.message(), "member x does not exist (members: a, b, w)");
+    assert_eq!(
+        error.message(),
+        "member x does not exist (members: a, b, w)"
+    );
 }
 
 #[tokio::test]

@@ -123,7 +123,9 @@ async fn a_watch_is_told_of_a_new_primary_and_of_a_lease_that_ran_out_and_not_of
         let message = tokio::time::timeout(LIMIT, stream.message())
             .await
             .expect("in time");
-        message.expect("no error").expect("the stream is still open")
+        message
+            .expect("no error")
+            .expect("the stream is still open")
     };
     assert_eq!(
         next()
@@ -167,7 +169,10 @@ async fn status_tells_who_is_what_and_how_much_may_fail() {
         ("batman", "a")
     );
     assert_eq!((status.voters_up, status.voters_total), (3, 3));
-    assert_eq!(status.failure_tolerance, "tolerates the failure of one more voter");
+    assert_eq!(
+        status.failure_tolerance,
+        "tolerates the failure of one more voter"
+    );
     assert_eq!(status.lease_left_ms, Some(2000));
     assert_eq!(status.raft_leader, "w");
     assert_eq!(status.verdicts[0].age_ms, 7000);
@@ -457,7 +462,10 @@ async fn a_switchover_is_streamed_until_it_ends() {
     assert_eq!(last.request_id, "r1");
     let again = steps(&mut client, switchover(5000)).await;
     let again = again.expect("a retry with the same id returns the same request");
-    assert_eq!(again.last().expect("a final step").step(), v1::RequestStep::Done);
+    assert_eq!(
+        again.last().expect("a final step").step(),
+        v1::RequestStep::Done
+    );
     assert_eq!(
         world.now().state.epoch(),
         Epoch(2),
@@ -502,7 +510,10 @@ async fn each_way_a_request_can_go_has_its_own_code() {
     }
     *lock(&world.answer) = Script::Fails;
     let all = steps(&mut client, second).await.expect("ended");
-    assert_eq!(all.last().expect("a final step").step(), v1::RequestStep::Failed);
+    assert_eq!(
+        all.last().expect("a final step").step(),
+        v1::RequestStep::Failed
+    );
     let unknown = v1::AskRequest {
         kind: kind(&RequestKind::Restart { member: name("zz") }),
         ..switchover(100)
@@ -524,7 +535,10 @@ async fn each_way_a_request_can_go_has_its_own_code() {
         ..switchover(100)
     };
     let error = steps(&mut client, other).await.expect_err("a is primary");
-    assert!(error.message().contains("b is not the current primary"), "{error}");
+    assert!(
+        error.message().contains("b is not the current primary"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -576,7 +590,10 @@ async fn every_change_needs_the_token_and_reads_do_not() {
         .await
         .expect_err("refused");
     assert_eq!(error.code(), Code::PermissionDenied);
-    assert!(error.message().contains("no admin token is configured"), "{error}");
+    assert!(
+        error.message().contains("no admin token is configured"),
+        "{error}"
+    );
 
     let running = serve(&world, Some(TOKEN), None).await;
     let mut client = AdminClient::new(channel(&running).await);
@@ -726,12 +743,21 @@ async fn a_host_joins_as_it_told_itself_and_only_who_is_silent_is_forgotten() {
         };
         with_token(TOKEN, message)
     };
-    let reply = client.add_member(add("c", "")).await.expect("c has asked to join");
+    let reply = client
+        .add_member(add("c", ""))
+        .await
+        .expect("c has asked to join");
     let text = reply.into_inner().text;
-    assert!(text.contains("from 10.0.0.3:8009; the cluster then has 4 voters"), "{text}");
+    assert!(
+        text.contains("from 10.0.0.3:8009; the cluster then has 4 voters"),
+        "{text}"
+    );
     for (wrong, expected) in [
         (add("d", ""), "d has not sent a join request to a"),
-        (add("d", "nowhere"), "invalid address `nowhere`, expected host:port"),
+        (
+            add("d", "nowhere"),
+            "invalid address `nowhere`, expected host:port",
+        ),
         (add("b", "10.0.0.9:8009"), "b is already a member"),
     ] {
         let error = client.add_member(wrong).await.expect_err("refused");

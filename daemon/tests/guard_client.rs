@@ -96,7 +96,10 @@ fn signal(pid: i32, name: &str) {
 async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = clock::boottime() + LIMIT;
     while !condition() {
-        assert!(clock::boottime() < end, "timed out after {LIMIT:?} waiting until {what}");
+        assert!(
+            clock::boottime() < end,
+            "timed out after {LIMIT:?} waiting until {what}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -180,7 +183,10 @@ async fn a_tool_is_waited_for_and_a_lost_guard_is_noticed() {
         output: options.log.with_file_name("tool.log"),
     };
     assert_eq!(
-        guard.run_tool_to_end(tool("exit 3")).await.expect("the tool runs"),
+        guard
+            .run_tool_to_end(tool("exit 3"))
+            .await
+            .expect("the tool runs"),
         Exit::Code(3)
     );
     assert!(
@@ -245,7 +251,10 @@ async fn unprivileged_daemon() {
     // Until the shell has installed the trap, the signal would still kill it.
     let begin = tokio::time::Instant::now();
     while !ready.exists() {
-        assert!(begin.elapsed() < LIMIT, "the script never installed its trap");
+        assert!(
+            begin.elapsed() < LIMIT,
+            "the script never installed its trap"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let text = format!("{} {}", hello.pid, postmaster.pid);

@@ -513,7 +513,11 @@ async fn parameters_are_tried_by_every_postgresql_before_they_are_proposed() {
     ] {
         let answer = send_body(running.http, "PATCH", "/config", Some(TOKEN), bad).await;
         assert_eq!(answer.code, 400, "{bad}");
-        assert!(answer.body.contains(expected), "{expected}: {}", answer.body);
+        assert!(
+            answer.body.contains(expected),
+            "{expected}: {}",
+            answer.body
+        );
     }
     assert_eq!(lock(&world.proposed).len(), count, "nothing was proposed");
 }
@@ -529,7 +533,11 @@ async fn a_whole_document_is_put_only_over_the_one_that_was_read() {
     let answer = put_if(running.http, "\"0\"", &wanted.to_string()).await;
     assert_eq!(answer.code, 200, "{}", answer.body);
     let second = get(running.http, "/config").await;
-    assert_eq!(second.json(), wanted, "the GET document must round-trip through PUT");
+    assert_eq!(
+        second.json(),
+        wanted,
+        "the GET document must round-trip through PUT"
+    );
     let etag = second.header("etag").expect("a revision").to_owned();
     assert_ne!(etag, "\"0\"");
     wanted["k"] = 3.into();
@@ -1170,7 +1178,12 @@ async fn a_scheduled_restart_is_one_a_member_shown_and_deleted() {
     assert_eq!(own["scheduled_restart"], wanted);
     let cluster = get(running.http, "/cluster").await.json();
     let members = cluster["members"].as_array().expect("members");
-    let of = |name: &str| members.iter().find(|member| member["name"] == name).expect("it");
+    let of = |name: &str| {
+        members
+            .iter()
+            .find(|member| member["name"] == name)
+            .expect("it")
+    };
     assert_eq!(of("a")["scheduled_restart"], wanted);
     assert_eq!(of("b").get("scheduled_restart"), None);
     let second = post(running.http, "/restart", Some(TOKEN), body).await;
@@ -1320,7 +1333,10 @@ async fn a_snapshot_is_404_until_it_is_complete_and_its_file_needs_the_token() {
         ("", "contains the whole database"),
         ("[]", "expected an object"),
         (r#"{"plain": 1, "colour": "red"}"#, "colour: unknown"),
-        (r#"{"recipients": ["age1short"]}"#, "is not an age public key"),
+        (
+            r#"{"recipients": ["age1short"]}"#,
+            "is not an age public key",
+        ),
         (r#"{"plain": true, "member": "w"}"#, "w is neither"),
     ] {
         let answer = post(http, "/snapshot", Some(TOKEN), body).await;

@@ -67,7 +67,10 @@ async fn a_switchover_is_scheduled_once_shown_by_status_and_explain_and_taken_ba
         dry_run: true,
         ..switchover("r1", "a", "b")
     };
-    let reply = client.schedule(with_token(dry)).await.expect("the dry run succeeds");
+    let reply = client
+        .schedule(with_token(dry))
+        .await
+        .expect("the dry run succeeds");
     let notes = reply.into_inner().notes;
     assert!(
         notes.contains(&"b would become primary".to_owned()),
@@ -113,7 +116,10 @@ async fn a_switchover_is_scheduled_once_shown_by_status_and_explain_and_taken_ba
         dry_run: true,
         ..unschedule(what.clone())
     };
-    client.unschedule(with_token(dry)).await.expect("the dry run succeeds");
+    client
+        .unschedule(with_token(dry))
+        .await
+        .expect("the dry run succeeds");
     assert_eq!(world.now().state.schedules.len(), 1);
     let cancelled = client
         .unschedule(with_token(unschedule(what.clone())))
@@ -206,7 +212,10 @@ async fn maintenance_begins_is_shown_and_ends_and_what_cannot_be_is_refused() {
     );
     let ended = client.end_maintenance(with_token(off("b"))).await;
     let ended = ended.expect("ended").into_inner().maintenance;
-    assert_eq!(ended.map(|maintenance| maintenance.member).as_deref(), Some("b"));
+    assert_eq!(
+        ended.map(|maintenance| maintenance.member).as_deref(),
+        Some("b")
+    );
     for (asked, code, expected) in [
         (
             on("a", 60, false),
@@ -221,7 +230,10 @@ async fn maintenance_begins_is_shown_and_ends_and_what_cannot_be_is_refused() {
         let refused = client.begin_maintenance(with_token(asked)).await;
         let refused = refused.expect_err(expected);
         assert_eq!(refused.code(), code, "{refused}");
-        assert!(refused.message().contains(expected), "{expected}: {refused}");
+        assert!(
+            refused.message().contains(expected),
+            "{expected}: {refused}"
+        );
     }
     let none = client.end_maintenance(with_token(off("b"))).await;
     let none = none.expect_err("maintenance has already ended");
@@ -259,7 +271,10 @@ async fn all_that_is_wrong_is_told_at_once_and_nothing_is_changed() {
         "X.Y or X.Y.Z is accepted: 9.6",
         "at: `2999-12-31T23:00:00`: Timezone information is mandatory for the scheduled restart",
     ] {
-        assert!(refused.message().contains(expected), "{expected}: {refused}");
+        assert!(
+            refused.message().contains(expected),
+            "{expected}: {refused}"
+        );
     }
     assert_eq!(refused.message().lines().count(), 4, "{refused}");
     let witness = client.schedule(with_token(switchover("r1", "", "w"))).await;

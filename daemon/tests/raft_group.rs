@@ -579,7 +579,11 @@ async fn a_member_that_was_cut_off_called_no_elections_and_deposes_nobody() {
     }
     let until = Instant::now() + group.times.election_max * 8;
     while Instant::now() < until {
-        assert_eq!(alone.role().borrow().vote, vote, "the isolated member started an election");
+        assert_eq!(
+            alone.role().borrow().vote,
+            vote,
+            "the isolated member started an election"
+        );
         sleep(Duration::from_millis(20)).await;
     }
     group.cuts.heal();
@@ -741,7 +745,11 @@ async fn the_group_waits_for_every_listed_member() {
         group.started(index).await;
     }
     let ids: Vec<u64> = (0..3).map(|index| group.node(index)).collect();
-    assert_eq!(ids, [1, 2, 3], "node ids are the positions in the sorted member list");
+    assert_eq!(
+        ids,
+        [1, 2, 3],
+        "node ids are the positions in the sorted member list"
+    );
     group.leader().await;
 }
 
@@ -1094,7 +1102,10 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
     group.launch(1).await;
     let handler = {
         let inbox = group.hosts[1].running.as_ref().unwrap().inbox.clone();
-        wait_until("the join handler is available", || inbox.door().ok_or("closed")).await
+        wait_until("the join handler is available", || {
+            inbox.door().ok_or("closed")
+        })
+        .await
     };
     let secret = ClusterSecret::new(SECRET);
     let proof = |method| {
@@ -1125,21 +1136,25 @@ async fn an_identity_is_taken_once_and_only_for_the_process_that_was_asked() {
     refused[3].from = "c".to_owned();
     for offer in refused {
         assert!(
-            handler.offered(offer.clone(), "b", &proof("Adopt"))
+            handler
+                .offered(offer.clone(), "b", &proof("Adopt"))
                 .await
                 .is_err(),
             "{offer:?}"
         );
     }
     assert!(
-        handler.offered(offer.clone(), "c", &proof("Adopt"))
+        handler
+            .offered(offer.clone(), "c", &proof("Adopt"))
             .await
             .is_err()
     );
-    handler.offered(offer.clone(), "b", &proof("Adopt"))
+    handler
+        .offered(offer.clone(), "b", &proof("Adopt"))
         .await
         .unwrap();
-    handler.offered(offer.clone(), "b", &proof("Adopt"))
+    handler
+        .offered(offer.clone(), "b", &proof("Adopt"))
         .await
         .unwrap();
     let mut other = offer;

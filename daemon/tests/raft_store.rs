@@ -274,7 +274,10 @@ fn a_cut_file_is_never_taken_for_the_truth() {
         refused += u32::from(!is_whole_or_refused(&cut, 30, &format!("cut {step}")));
         fs::remove_dir_all(&cut).unwrap();
     }
-    assert!(refused >= 10, "only {refused} of 16 truncations were detected");
+    assert!(
+        refused >= 10,
+        "only {refused} of 16 truncations were detected"
+    );
 }
 
 /// Returns the offset just past the last non-zero byte.
@@ -699,9 +702,16 @@ fn a_full_disk_stops_the_member_and_loses_nothing_that_was_answered() {
         next
     });
     let reasons = failures.lock().unwrap().clone();
-    assert_eq!(reasons.len(), 1, "the failure must be reported exactly once: {reasons:?}");
+    assert_eq!(
+        reasons.len(),
+        1,
+        "the failure must be reported exactly once: {reasons:?}"
+    );
     assert!(reasons[0].contains("the disk is full"), "{reasons:?}");
-    assert!(acknowledged > 0, "some appends must succeed before the disk is full");
+    assert!(
+        acknowledged > 0,
+        "some appends must succeed before the disk is full"
+    );
     drop(store);
     let refused = open(&store_folder)
         .err()

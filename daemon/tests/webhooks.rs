@@ -52,7 +52,9 @@ impl Endpoint {
 
 async fn take(State(endpoint): State<Endpoint>, headers: HeaderMap, body: Bytes) -> StatusCode {
     let token = headers.get("authorization");
-    let token = token.and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let token = token
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     let body = serde_json::from_slice(&body).expect("JSON");
     lock(&endpoint.arrived).push((token.to_owned(), body));
     let mut answers = lock(&endpoint.answers);

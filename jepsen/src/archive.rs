@@ -19,7 +19,9 @@ pub fn check(cluster: &Cluster, history: &History) -> Result<Verdict> {
     copy.remove()?;
     let mut found = BTreeSet::new();
     for line in &lines {
-        let (writer, number) = line.split_once(' ').context("expected a writer and a row number")?;
+        let (writer, number) = line
+            .split_once(' ')
+            .context("expected a writer and a row number")?;
         found.insert((writer.parse::<u32>()?, number.parse::<i64>()?));
     }
     let summary = format!("{} rows in the restored copy", found.len());
@@ -27,7 +29,10 @@ pub fn check(cluster: &Cluster, history: &History) -> Result<Verdict> {
     let is_missing = |row: &&cluster_tests::writer::Row| !found.contains(&(row.writer, row.number));
     let missing: Vec<_> = history.rows.iter().filter(is_missing).collect();
     if let Some(first) = missing.first() {
-        let name = format!("{} acknowledged rows are missing from the restored copy", missing.len());
+        let name = format!(
+            "{} acknowledged rows are missing from the restored copy",
+            missing.len()
+        );
         verdict
             .violations
             .push(Finding::new(&name, [format!("{first:?}")]));

@@ -126,6 +126,10 @@ mod tests {
         let kill = || blow(Fault::KillHost, None);
         assert!(requested.missing(&[kill()]).is_empty());
         assert_eq!(requested.missing(&[kill(), kill()]), ["Cut"]);
-        assert!(requested.missing(&[kill(), blow(Fault::Mute, None)]).is_empty());
+        assert!(
+            requested
+                .missing(&[kill(), blow(Fault::Mute, None)])
+                .is_empty()
+        );
     }
 }

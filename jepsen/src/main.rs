@@ -93,7 +93,10 @@ fn break_things(
         let (done, found) = nemesis::strike(cluster, &round, &mut queue, &mut rng)?;
         for injection in done {
             let (at, number) = ((injection.at - began).as_secs_f64(), injections.len() + 1);
-            eprintln!("{at:7.2} s  {number}: {injection}; {} rows", workload.count());
+            eprintln!(
+                "{at:7.2} s  {number}: {injection}; {} rows",
+                workload.count()
+            );
             injections.push(injection);
         }
         for text in &found {
@@ -106,27 +109,39 @@ fn break_things(
             eprintln!("           could not check the logical slot: {error:#}");
         }
     }
-    Ok(Done { blows: injections, seen: violations, soak: usage })
+    Ok(Done {
+        blows: injections,
+        seen: violations,
+        soak: usage,
+    })
 }
 
 fn run(arguments: &Arguments) -> Result<Report> {
-    let mut cluster = arguments.wanted().start().context("could not start the cluster")?;
+    let mut cluster = arguments
+        .wanted()
+        .start()
+        .context("could not start the cluster")?;
     let versions = results::versions(&cluster, arguments.control())?;
     let application = application::start(&cluster)?;
     let workload = Workloads::start(&cluster, arguments.workload, arguments.manner())?;
-    wait_until("the workloads to warm up", Duration::from_secs(60), || {
-        match (workload.count(), workload.least_ok()) {
+    wait_until(
+        "the workloads to warm up",
+        Duration::from_secs(60),
+        || match (workload.count(), workload.least_ok()) {
             (rows, least) if rows > 500 && least.is_none_or(|count| count > 20) => Ok(()),
             (rows, least) => Err(format!("{rows} rows, {least:?} operations")),
-        }
-    })?;
+        },
+    )?;
     let has_archive = cluster.has_repository();
     if has_archive {
         cluster.ctl(&["backup", "create"])?;
     }
     let warmed_up = clock();
-    let Done { blows: injections, seen: violations, soak: usage } =
-        break_things(arguments, &mut cluster, &workload, application.as_ref())?;
+    let Done {
+        blows: injections,
+        seen: violations,
+        soak: usage,
+    } = break_things(arguments, &mut cluster, &workload, application.as_ref())?;
     let broken_for = clock() - warmed_up;
     nemesis::heal_all(&mut cluster)?;
     let healed = clock();
@@ -136,7 +151,10 @@ fn run(arguments: &Arguments) -> Result<Report> {
     let audited = application.map(|running| application::check(running, &cluster, mode));
     let least_ok = workload.least_ok();
     let recorded = workload.stop(&cluster, primary.as_ref().ok().copied())?;
-    let nemesis: Vec<_> = injections.iter().flat_map(|injection| injection.events()).collect();
+    let nemesis: Vec<_> = injections
+        .iter()
+        .flat_map(|injection| injection.events())
+        .collect();
     let folder = results::folder(arguments)?;
     folder.write_histories(&recorded.histories, &nemesis)?;
     let (set, least) = (&recorded.set, arguments.least());
@@ -150,7 +168,9 @@ fn run(arguments: &Arguments) -> Result<Report> {
         report.held = summary;
         excess.into_iter().for_each(|text| report.violation(text));
     }
-    violations.into_iter().for_each(|text| report.violation(text));
+    violations
+        .into_iter()
+        .for_each(|text| report.violation(text));
     if let Some((verdict, profile)) = audited.zip(cluster.profile()) {
         report.add(verdict);
         report.note(format!("{profile:?}"));
@@ -158,7 +178,9 @@ fn run(arguments: &Arguments) -> Result<Report> {
     checker::judge_reigns(&cluster, set, &mut report);
     match primary {
         Err(error) => {
-            report.violation(format!("the cluster did not recover after all faults were healed: {error:#}"));
+            report.violation(format!(
+                "the cluster did not recover after all faults were healed: {error:#}"
+            ));
             // The members cannot all be compared, but rows missing on the primary still count as
             // lost.
             if let [sole] = cluster.primaries()[..] {

@@ -96,7 +96,10 @@ impl Report {
 
     /// Violations and notes that belong to no single property.
     pub fn remarks(&self) -> Vec<(&'static str, String)> {
-        let violations = self.violations.iter().map(|text| ("violation", text.clone()));
+        let violations = self
+            .violations
+            .iter()
+            .map(|text| ("violation", text.clone()));
         let notes = self.notes.iter().map(|text| ("note", text.clone()));
         let coverage = (!self.is_covered()).then(|| ("coverage", self.demanded()));
         violations.chain(coverage).chain(notes).collect()
@@ -116,7 +119,11 @@ impl Report {
 
     /// The main statistics as text.
     pub fn facts(&self) -> Vec<String> {
-        let on_primary = self.blows.iter().filter(|injection| injection.was_primary).count();
+        let on_primary = self
+            .blows
+            .iter()
+            .filter(|injection| injection.was_primary)
+            .count();
         vec![
             format!(
                 "{} faults, {on_primary} of them on a primary",
@@ -134,7 +141,10 @@ impl Report {
 
     /// The statistics as JSON.
     pub fn figures(&self) -> Value {
-        let hit: Vec<(&Blow, Duration)> = self.outages().filter(|(entry, _)| entry.has_hit()).collect();
+        let hit: Vec<(&Blow, Duration)> = self
+            .outages()
+            .filter(|(entry, _)| entry.has_hit())
+            .collect();
         let mut outages: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         for (injection, outage) in &hit {
             let of_kind = outages.entry(format!("{:?}", injection.fault)).or_default();
@@ -196,7 +206,9 @@ impl Report {
             kinds.entry(kind).or_default().push(injection);
         }
         let line = |(kind, injections): (String, Vec<&Blow>)| {
-            let count = |predicate: fn(&Blow) -> bool| injections.iter().filter(|entry| predicate(entry)).count();
+            let count = |predicate: fn(&Blow) -> bool| {
+                injections.iter().filter(|entry| predicate(entry)).count()
+            };
             format!(
                 "{kind:<20} {:>3} times, {} on the primary, {} on the leader, {} held, {} \
                  overlapping, {} missed",
@@ -218,8 +230,11 @@ impl Report {
 
     fn is_covered(&self) -> bool {
         let minimums = &self.least;
-        let is_busy = self.operations.is_none_or(|count| count >= minimums.operations);
-        let has_enough_faults = self.blows.len() >= minimums.faults && self.changes >= minimums.changes;
+        let is_busy = self
+            .operations
+            .is_none_or(|count| count >= minimums.operations);
+        let has_enough_faults =
+            self.blows.len() >= minimums.faults && self.changes >= minimums.changes;
         is_busy && has_enough_faults && self.rows >= minimums.rows && self.never_done().is_empty()
     }
 
@@ -252,8 +267,16 @@ fn in_hundredths(time: Duration) -> f64 {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let on_primary = self.blows.iter().filter(|injection| injection.was_primary).count();
-        let held = self.blows.iter().filter(|injection| injection.was_held).count();
+        let on_primary = self
+            .blows
+            .iter()
+            .filter(|injection| injection.was_primary)
+            .count();
+        let held = self
+            .blows
+            .iter()
+            .filter(|injection| injection.was_held)
+            .count();
         writeln!(
             f,
             "faults: {} ({on_primary} on a primary, {held} held until writes resumed), \
@@ -317,7 +340,13 @@ mod tests {
     fn what_must_fail_and_does_not_is_not_good() {
         let history = History::default();
         let minimums = Least::of_rounds(0);
-        let mut report = Report::new(String::new(), Vec::new(), &history, Duration::ZERO, minimums);
+        let mut report = Report::new(
+            String::new(),
+            Vec::new(),
+            &history,
+            Duration::ZERO,
+            minimums,
+        );
         report.must_fail = true;
         assert!(!report.is_good());
         report.missing = 1;
@@ -329,8 +358,15 @@ mod tests {
     #[test]
     fn a_campaign_without_changes_of_the_primary_is_not_good() {
         let history = History::default();
-        let report =
-            |minimums| Report::new(String::new(), Vec::new(), &history, Duration::ZERO, minimums);
+        let report = |minimums| {
+            Report::new(
+                String::new(),
+                Vec::new(),
+                &history,
+                Duration::ZERO,
+                minimums,
+            )
+        };
         assert!(report(Least::of_rounds(0)).is_good());
         let minimums = Least {
             changes: 1,
@@ -345,8 +381,13 @@ mod tests {
         let history = History::default();
         let report_with = |verdict| {
             let minimums = Least::of_rounds(0);
-            let mut report =
-                Report::new(String::new(), Vec::new(), &history, Duration::ZERO, minimums);
+            let mut report = Report::new(
+                String::new(),
+                Vec::new(),
+                &history,
+                Duration::ZERO,
+                minimums,
+            );
             report.add(verdict);
             report
         };
@@ -359,6 +400,9 @@ mod tests {
         let mut unknown = Verdict::new("register", String::new());
         unknown.unknown.push("too long".to_owned());
         assert!(!report_with(unknown.clone()).is_good());
-        assert!(report_with(unknown.forgiven()).is_good(), "the property is not guaranteed");
+        assert!(
+            report_with(unknown.forgiven()).is_good(),
+            "the property is not guaranteed"
+        );
     }
 }

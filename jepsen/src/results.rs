@@ -53,9 +53,10 @@ pub fn versions(cluster: &Cluster, control: Option<Control>) -> Result<Value> {
     let output = std::process::Command::new(program)
         .arg("--version")
         .output();
-    let clusterd = String::from_utf8_lossy(&output.context("could not run clusterd --version")?.stdout)
-        .trim()
-        .to_owned();
+    let clusterd =
+        String::from_utf8_lossy(&output.context("could not run clusterd --version")?.stdout)
+            .trim()
+            .to_owned();
     Ok(json!({ "clusterd": clusterd, "postgresql": postgres }))
 }
 
@@ -112,7 +113,8 @@ fn judge_folder(folder: &Path, bound: Duration) -> Result<Vec<Verdict>> {
         calm: Vec::new(),
     };
     let mut verdicts = Vec::new();
-    let entries = fs::read_dir(folder).with_context(|| format!("could not list {}", folder.display()))?;
+    let entries =
+        fs::read_dir(folder).with_context(|| format!("could not list {}", folder.display()))?;
     for entry in entries {
         let path = entry?.path();
         let file = path.file_name().unwrap_or_default().to_string_lossy();

@@ -66,7 +66,10 @@ impl Soak {
             "peak daemon resource usage: {peak}; initially {first} ({} samples)",
             self.samples
         );
-        let violation = format!("a daemon used {peak}, which exceeds the limit of {}", self.may);
+        let violation = format!(
+            "a daemon used {peak}, which exceeds the limit of {}",
+            self.may
+        );
         (summary, (!peak.is_within(self.may)).then_some(violation))
     }
 }

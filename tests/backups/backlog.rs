@@ -155,7 +155,11 @@ impl Room {
         let began = Instant::now();
         self.psql(socket, "SELECT pg_switch_wal()")?;
         while !waiting()?.is_empty() {
-            ensure!(began.elapsed() < PATIENCE, "{:?} are still not archived", waiting()?);
+            ensure!(
+                began.elapsed() < PATIENCE,
+                "{:?} are still not archived",
+                waiting()?
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
         let took = began.elapsed().as_secs_f64();

@@ -58,12 +58,12 @@ pub fn text(
             spread(rates.clone())
         );
     }
-    if campaigns.iter().any(|campaign| campaign.tool == Tool::Matriarch) {
+    if campaigns
+        .iter()
+        .any(|campaign| campaign.tool == Tool::Matriarch)
+    {
         let peak = fixture.peak_memory()? >> 20;
-        let _ = writeln!(
-            text,
-            "\nPeak memory of `clusterd`: {peak} MiB."
-        );
+        let _ = writeln!(text, "\nPeak memory of `clusterd`: {peak} MiB.");
     }
     Ok(text)
 }

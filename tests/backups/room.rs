@@ -130,7 +130,10 @@ impl Room {
         self.restore(tool, &repository, &copy, arguments)?;
         let result = self.ask(&copy)?;
         let restore = began.elapsed().as_secs_f64();
-        ensure!(result.trim() == "t", "the restored copy is incomplete: {result}");
+        ensure!(
+            result.trim() == "t",
+            "the restored copy is incomplete: {result}"
+        );
         let stored = match tool {
             Tool::Matriarch => self.cluster.repository(),
             Tool::PgBackRest | Tool::BaseBackup => repository.clone(),
@@ -293,6 +296,9 @@ pub fn size_of(repository: &Path, tool: Tool) -> Result<u64> {
     let mut command = std::process::Command::new("du");
     command.arg("-sb").arg(folder);
     let output = Host::run(command)?;
-    let bytes = output.split_whitespace().next().context("unexpected output of du")?;
+    let bytes = output
+        .split_whitespace()
+        .next()
+        .context("unexpected output of du")?;
     Ok(bytes.parse()?)
 }

@@ -82,7 +82,10 @@ pub fn measure(event: Event, arguments: &Arguments) -> Result<Measured> {
             Err(error) => {
                 eprintln!("{event:?} {number}: {error:#}");
                 let message = error.to_string();
-                measured.trouble = Some(format!("round {number}: {}", &message[..message.len().min(80)]));
+                measured.trouble = Some(format!(
+                    "round {number}: {}",
+                    &message[..message.len().min(80)]
+                ));
                 return Ok(measured);
             }
         }
@@ -123,8 +126,9 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     let busy = clock();
     wait_until("the writers to warm up", PATIENCE, || {
         let (one, two) = (direct.count(), proxied.count());
-        let is_warm =
-            one > 200 && (two > 200 || proxied_count == 0) && clock() - busy > Duration::from_secs(1);
+        let is_warm = one > 200
+            && (two > 200 || proxied_count == 0)
+            && clock() - busy > Duration::from_secs(1);
         if is_warm {
             Ok(())
         } else {
@@ -143,24 +147,20 @@ fn one_round(event: Event, arguments: &Arguments, cluster: &mut Cluster) -> Resu
     let from = clock();
     event.strike(cluster, victim)?;
     let over = from + event.lasts(lease_of(&arguments.preset));
-    wait_until(
-        "direct and proxied writes after the fault",
-        HORIZON,
-        || {
-            // The fault's duration has passed, and both groups have written within the last 500 ms.
-            let settled = clock()
-                .checked_sub(Duration::from_millis(500))
-                .unwrap_or_default();
-            let is_back = |newest: Option<cluster_tests::writer::Row>| newest.is_some();
-            match clock() > over
-                && is_back(direct.newest_after(settled))
-                && (proxied_count == 0 || is_back(proxied.newest_after(settled)))
-            {
-                true => Ok(()),
-                false => Err(cluster.seen()),
-            }
-        },
-    )?;
+    wait_until("direct and proxied writes after the fault", HORIZON, || {
+        // The fault's duration has passed, and both groups have written within the last 500 ms.
+        let settled = clock()
+            .checked_sub(Duration::from_millis(500))
+            .unwrap_or_default();
+        let is_back = |newest: Option<cluster_tests::writer::Row>| newest.is_some();
+        match clock() > over
+            && is_back(direct.newest_after(settled))
+            && (proxied_count == 0 || is_back(proxied.newest_after(settled)))
+        {
+            true => Ok(()),
+            false => Err(cluster.seen()),
+        }
+    })?;
     let repaired = clock();
     event.repair(cluster, victim)?;
     let to = clock();

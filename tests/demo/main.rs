@@ -93,9 +93,7 @@ fn explain_backups(cluster: &Cluster) -> Result<()> {
         clusterctl.display(),
         cluster.members[0].grpc()
     );
-    println!(
-        "Restore a copy to a point in time (the last minute may not be archived yet):"
-    );
+    println!("Restore a copy to a point in time (the last minute may not be archived yet):");
     println!(
         "  {} {} restore --repository {} --into /tmp/matriarch-copy --start --bin-dir {} \
          --to \"$(date -u '+%F %T+00')\"\n",
@@ -109,9 +107,11 @@ fn explain_backups(cluster: &Cluster) -> Result<()> {
 
 fn kill_primary(cluster: &mut Cluster) -> Result<()> {
     let writers = cluster.start_writers(4)?;
-    wait_until("the writers to warm up", PATIENCE, || match writers.count() {
-        rows if rows > 200 => Ok(()),
-        rows => Err(format!("{rows} rows")),
+    wait_until("the writers to warm up", PATIENCE, || {
+        match writers.count() {
+            rows if rows > 200 => Ok(()),
+            rows => Err(format!("{rows} rows")),
+        }
     })?;
     let old = cluster.wait_primary(PATIENCE)?;
     println!(
@@ -122,7 +122,9 @@ fn kill_primary(cluster: &mut Cluster) -> Result<()> {
     cluster.members[old].kill_host()?;
     let new = cluster.wait_other_primary(old, PATIENCE)?;
     wait_until("writes to resume", PATIENCE, || {
-        let settled = clock().saturating_sub(Duration::from_millis(300)).max(killed_at);
+        let settled = clock()
+            .saturating_sub(Duration::from_millis(300))
+            .max(killed_at);
         writers
             .newest_after(settled)
             .map(drop)

@@ -124,7 +124,8 @@ impl Booted {
             );
             fs::copy(&from, &to).with_context(|| format!("copy {}", from.display()))?;
         }
-        let id = fs::read_to_string("/proc/sys/kernel/random/uuid").context("generate a machine ID")?;
+        let id =
+            fs::read_to_string("/proc/sys/kernel/random/uuid").context("generate a machine ID")?;
         // Without a machine ID, systemd assumes a first boot and enables the units in /usr.
         self.write("etc/machine-id", &id.replace('-', ""))?;
         self.write("etc/hostname", &format!("{}\n", self.host.name))?;
@@ -179,7 +180,9 @@ impl Booted {
         command.arg(format!("--overlay-ro=/usr:{}:/usr", self.layer().display()));
         for name in OURS {
             let program = programs::ours(name)?;
-            let program = program.canonicalize().context("resolve the binary's path")?;
+            let program = program
+                .canonicalize()
+                .context("resolve the binary's path")?;
             command.arg(format!("--bind-ro={}:/usr/bin/{name}", program.display()));
         }
         Ok(command)

@@ -114,13 +114,16 @@ impl Browser {
         }
         let mut bytes = request.to_string().into_bytes();
         bytes.push(0);
-        self.orders.write_all(&bytes).context("write to the browser")?;
+        self.orders
+            .write_all(&bytes)
+            .context("write to the browser")?;
         self.orders.flush().context("write to the browser")?;
         let deadline = Instant::now() + ANSWER_LIMIT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let message = self.answers.recv_timeout(left);
-            let message = message.with_context(|| format!("wait for the browser's response to {method}"))?;
+            let message =
+                message.with_context(|| format!("wait for the browser's response to {method}"))?;
             if message["id"] != json!(self.number) {
                 self.said.push_back(message);
                 continue;
@@ -178,7 +181,9 @@ impl Browser {
             Some(_) | None => false,
         };
         let errors = self.said.iter().filter(is_error);
-        Ok(errors.map(|message| message["params"].to_string()).collect())
+        Ok(errors
+            .map(|message| message["params"].to_string())
+            .collect())
     }
 
     /// Saves a screenshot as PNG.

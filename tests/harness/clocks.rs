@@ -69,7 +69,10 @@ impl Member {
             since,
             skew.faster,
         ];
-        let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
+        let bytes: Vec<u8> = numbers
+            .iter()
+            .flat_map(|number| number.to_ne_bytes())
+            .collect();
         let mut options = fs::File::options();
         let file = options.create(true).truncate(false).write(true);
         let file = file.open(self.clock()).context("open the clock file")?;

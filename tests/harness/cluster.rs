@@ -595,9 +595,7 @@ impl Cluster {
             .as_ref()
             .expect("the runtime lives as long as the cluster");
         let task = runtime.spawn(future);
-        runtime
-            .block_on(task)
-            .expect("client task panicked")
+        runtime.block_on(task).expect("client task panicked")
     }
 
     /// Spawns a future in the clients' network namespace.
@@ -685,8 +683,9 @@ impl Cluster {
                         .is_ok_and(|response| response.status == 200)
                 })
                 .count();
-            let is_confirmed =
-                standbys == 0 || self.wanted.control.is_some() || is_confirmed(&status["durability"]);
+            let is_confirmed = standbys == 0
+                || self.wanted.control.is_some()
+                || is_confirmed(&status["durability"]);
             match streaming == standbys && ready == standbys && is_confirmed {
                 true => Ok(primary),
                 false => Err(format!("{ready} ready standbys, {status}")),

@@ -44,7 +44,11 @@ impl fmt::Display for Comparison {
         write!(f, "{} rows on the primary", self.rows)?;
         for (member, rows) in &self.missing {
             let first = &rows[..rows.len().min(3)];
-            write!(f, "; {member} lacks {} rows, including {first:?}", rows.len())?;
+            write!(
+                f,
+                "; {member} lacks {} rows, including {first:?}",
+                rows.len()
+            )?;
         }
         for (member, rows) in &self.differing {
             write!(f, "; {member} differs in {rows} rows")?;
@@ -103,7 +107,10 @@ impl Cluster {
             note_missing(&self.members[standby], self.missing(standby, history)?);
         }
         for standby in self.standbys_of(primary) {
-            let differ = self.rows_of(standby)?.symmetric_difference(&expected).count();
+            let differ = self
+                .rows_of(standby)?
+                .symmetric_difference(&expected)
+                .count();
             if differ > 0 {
                 let name = self.members[standby].name.clone();
                 found.differing.push((name, differ));
@@ -167,7 +174,9 @@ impl Cluster {
                 (Some(our), Some(their)) if our == their => compared += usize::from(is_segment),
                 (Some(_), Some(_)) => found.wal.push(format!("{name} differs on {}", theirs.name)),
                 (_, None) if is_history || name == ended => {
-                    found.wal.push(format!("{name} is missing on {}", theirs.name));
+                    found
+                        .wal
+                        .push(format!("{name} is missing on {}", theirs.name));
                 }
                 _ => {}
             }

@@ -23,7 +23,8 @@ pub fn of_host(host: &Host, names: &[&str]) -> Result<Cost> {
     let mut sum = Cost::default();
     for (pid, name) in host.processes() {
         if names.contains(&name.as_str()) {
-            let usage = of_process(pid).with_context(|| format!("read the resource usage of {name}"))?;
+            let usage =
+                of_process(pid).with_context(|| format!("read the resource usage of {name}"))?;
             sum.busy += usage.busy;
             sum.resident += usage.resident;
         }

@@ -130,7 +130,10 @@ impl Member {
             .arg("--config")
             .arg(self.config_file())
             .args(arguments);
-        let output = command.stdin(Stdio::null()).output().context("start clusterd")?;
+        let output = command
+            .stdin(Stdio::null())
+            .output()
+            .context("start clusterd")?;
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();
         Ok((output.status.success(), text))
@@ -163,7 +166,10 @@ impl Member {
 
     /// Shuts the container down with `systemctl poweroff` and waits for it to exit.
     pub fn power_off(&mut self, limit: Duration) -> Result<()> {
-        let booted = self.booted.as_ref().context("the member does not run under systemd")?;
+        let booted = self
+            .booted
+            .as_ref()
+            .context("the member does not run under systemd")?;
         booted.run(&["systemctl", "--no-block", "poweroff"])?;
         self.wait_for_end(limit).map(drop)
     }
@@ -255,7 +261,10 @@ impl Member {
             .collect();
         match found[..] {
             [pid] => Ok(pid),
-            _ => bail!("expected exactly one {process_type} process on {}: {all:?}", self.name),
+            _ => bail!(
+                "expected exactly one {process_type} process on {}: {all:?}",
+                self.name
+            ),
         }
     }
 

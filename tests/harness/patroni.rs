@@ -106,7 +106,9 @@ impl Patroni {
 
     /// Sends SIGTERM to Patroni only, as its systemd unit does, and waits for it to exit.
     pub fn stop_on(&mut self, index: usize) -> Result<()> {
-        let child = self.daemons[index].as_mut().context("Patroni is not running")?;
+        let child = self.daemons[index]
+            .as_mut()
+            .context("Patroni is not running")?;
         signal(i32::try_from(child.id())?, Signal::SIGTERM)?;
         wait_until("Patroni to exit", STOP_LIMIT, || match child.try_wait() {
             Ok(Some(_)) => Ok(()),
@@ -169,7 +171,12 @@ pub(crate) fn file(member: &Member) -> PathBuf {
 }
 
 /// Writes the configuration of a member's Patroni and etcd.
-pub(crate) fn write_files(cluster: &Cluster, index: usize, dynamic: &str, local: &str) -> Result<()> {
+pub(crate) fn write_files(
+    cluster: &Cluster,
+    index: usize,
+    dynamic: &str,
+    local: &str,
+) -> Result<()> {
     let member = &cluster.members[index];
     write_private(&file(member), &patroni_yml(cluster, index, dynamic, local))?;
     write_private(&etcd_file(member), &etcd_yml(cluster, member))?;

@@ -11,7 +11,9 @@ pub fn ours(name: &str) -> Result<PathBuf> {
         return existing(PathBuf::from(folder).join(name));
     }
     let executable = std::env::current_exe().context("find the running executable")?;
-    let folder = executable.parent().context("the executable has no parent directory")?;
+    let folder = executable
+        .parent()
+        .context("the executable has no parent directory")?;
     for directory in [folder, folder.parent().unwrap_or(folder)] {
         if let Ok(program) = existing(directory.join(name)) {
             return Ok(program);
@@ -62,8 +64,17 @@ pub fn postgres_bin(major: Option<u32>) -> Result<PathBuf> {
     };
     // Resolve symlinks, which may lead through a directory that the user `postgres` cannot access.
     existing(folder.join("postgres"))
-        .and_then(|program| program.canonicalize().context("resolve the path of postgres"))
-        .and_then(|program| program.parent().map(Path::to_path_buf).context("no parent directory"))
+        .and_then(|program| {
+            program
+                .canonicalize()
+                .context("resolve the path of postgres")
+        })
+        .and_then(|program| {
+            program
+                .parent()
+                .map(Path::to_path_buf)
+                .context("no parent directory")
+        })
         .context("PostgreSQL is not installed (run `cargo xtask setup`)")
 }
 

@@ -118,7 +118,5 @@ pub fn cgroup_root() -> Result<PathBuf> {
             return Ok(path);
         }
     }
-    bail!(
-        "cgroup v2 is not mounted below /sys/fs/cgroup; it is required to kill and freeze hosts"
-    )
+    bail!("cgroup v2 is not mounted below /sys/fs/cgroup; it is required to kill and freeze hosts")
 }

@@ -25,7 +25,10 @@ impl Cluster {
     /// Freezes the repository's disk, so that writers block and cannot be killed. Requires
     /// [`crate::ClusterBuilder::repository_disk`].
     pub fn freeze_repository(&self) -> Result<()> {
-        ensure!(self.has_repository_disk(), "the repository has no separate disk");
+        ensure!(
+            self.has_repository_disk(),
+            "the repository has no separate disk"
+        );
         self.fsfreeze_repository("--freeze")
     }
 
@@ -62,7 +65,8 @@ impl Cluster {
 
     fn let_in(&self, mode: u32) -> Result<()> {
         let path = self.repository();
-        fs::set_permissions(&path, Permissions::from_mode(mode)).context("set the repository's permissions")
+        fs::set_permissions(&path, Permissions::from_mode(mode))
+            .context("set the repository's permissions")
     }
 
     fn fsfreeze_repository(&self, flag: &str) -> Result<()> {

@@ -35,9 +35,13 @@ impl RuleSeen {
             return Ok(names);
         }
         let rest = text.strip_prefix("ANY ").context("expected ANY")?;
-        let (number, rest) = rest.split_once(" (").context("expected a list of standbys")?;
+        let (number, rest) = rest
+            .split_once(" (")
+            .context("expected a list of standbys")?;
         names.confirmations = number.parse().context("invalid number of standbys")?;
-        let list = rest.strip_suffix(')').context("unterminated list of standbys")?;
+        let list = rest
+            .strip_suffix(')')
+            .context("unterminated list of standbys")?;
         for name in list.split(',') {
             let name = name.trim().trim_matches('"');
             match name.split_once('~') {
@@ -86,12 +90,7 @@ impl Cluster {
     /// standbys, all streaming and synchronous on the primary. Returns the primary.
     ///
     /// A standby that is not needed joins the quorum only after streaming for 30 seconds.
-    pub fn wait_confirmed(
-        &self,
-        num_sync: u32,
-        standbys: usize,
-        limit: Duration,
-    ) -> Result<usize> {
+    pub fn wait_confirmed(&self, num_sync: u32, standbys: usize, limit: Duration) -> Result<usize> {
         let query = "SELECT count(*)::text FROM pg_stat_replication \
                        WHERE state = 'streaming' AND sync_priority > 0";
         let what = format!("a sync quorum of {num_sync} of {standbys}");
@@ -115,12 +114,7 @@ impl Cluster {
 impl Cluster {
     /// Like [`Cluster::wait_synchronous`], but also waits until the quorum is stable: no change is
     /// in progress and older quorums no longer apply.
-    pub fn wait_settled(
-        &self,
-        num_sync: u32,
-        standbys: usize,
-        limit: Duration,
-    ) -> Result<usize> {
+    pub fn wait_settled(&self, num_sync: u32, standbys: usize, limit: Duration) -> Result<usize> {
         let observe = || {
             let primary = self.wait_confirmed(num_sync, standbys, limit)?;
             anyhow::Ok((primary, self.rule_on(primary)?))
@@ -142,7 +136,8 @@ mod tests {
 
     #[test]
     fn names_are_taken_apart_and_the_fence_has_no_member() {
-        let quorum = RuleSeen::parse("ANY 2 (\"m3~0000000a~4\",\"m1~00000001~4\")").expect("valid setting");
+        let quorum =
+            RuleSeen::parse("ANY 2 (\"m3~0000000a~4\",\"m1~00000001~4\")").expect("valid setting");
         assert!(quorum.is(2, &["m1", "m3"]), "{quorum:?}");
         let fence = RuleSeen::parse("ANY 1 (\"__fence__\")").expect("valid fence");
         assert!(fence.is(1, &[]) && !fence.is_degraded());

@@ -121,7 +121,11 @@ async fn pass(client: TcpStream, server: String, mut fault: watch::Receiver<Line
         while let Ok(read @ 1..) = from_client.read(&mut buffer).await {
             // A stalled request continues when the fault is cleared, if the client is still
             // waiting.
-            if fault.wait_for(|fault| *fault != Line::IsSilent).await.is_err() {
+            if fault
+                .wait_for(|fault| *fault != Line::IsSilent)
+                .await
+                .is_err()
+            {
                 return None;
             }
             let now = *fault.borrow();
@@ -159,7 +163,8 @@ async fn pass(client: TcpStream, server: String, mut fault: watch::Receiver<Line
 }
 
 fn has(text: &[u8], word: &str) -> bool {
-    text.windows(word.len()).any(|window| window == word.as_bytes())
+    text.windows(word.len())
+        .any(|window| window == word.as_bytes())
 }
 
 /// Reads and discards the rest of a request.
@@ -182,7 +187,9 @@ fn is_whole(request: &[u8]) -> bool {
     let length = text
         .lines()
         .find_map(|line| line.strip_prefix("content-length:"));
-    let length: usize = length.and_then(|value| value.trim().parse().ok()).unwrap_or(0);
+    let length: usize = length
+        .and_then(|value| value.trim().parse().ok())
+        .unwrap_or(0);
     request.len() >= head + END.len() + length
 }
 

@@ -105,12 +105,7 @@ struct Shared {
 
 impl Shared {
     fn note(&self, change: impl FnOnce(&mut History)) {
-        change(
-            &mut self
-                .history
-                .lock()
-                .expect("history lock poisoned"),
-        );
+        change(&mut self.history.lock().expect("history lock poisoned"));
     }
 }
 
@@ -145,11 +140,7 @@ impl Writers {
 
     /// The newest acknowledgement later than `since`.
     pub fn newest_after(&self, since: Duration) -> Option<Row> {
-        let history = self
-            .shared
-            .history
-            .lock()
-            .expect("history lock poisoned");
+        let history = self.shared.history.lock().expect("history lock poisoned");
         history
             .rows
             .last()

@@ -28,7 +28,11 @@ fn lines_that_the_server_cannot_read_never_take_the_place_of_good_ones() {
         assert!(problems[0].starts_with("hba.10: ") && problems[0].contains("no_such_method"));
         assert!(problems[1].starts_with("ident.10: "), "{problems:?}");
         let mallory = "SELECT count(*) FROM pg_hba_file_rules WHERE 'mallory' = ANY(user_name)";
-        assert_eq!(a.number(mallory).await?, 0, "validation must not apply the lines");
+        assert_eq!(
+            a.number(mallory).await?,
+            0,
+            "validation must not apply the lines"
+        );
 
         let set = |access: &AccessLines| {
             let access = access.clone();
@@ -38,7 +42,11 @@ fn lines_that_the_server_cannot_read_never_take_the_place_of_good_ones() {
         assert_eq!(a.number(mallory).await?, 1);
         assert_eq!(a.postgres.refusal(&a.postgres.inputs()), None);
         set(&bad).await?;
-        assert_eq!(a.number(mallory).await?, 1, "the last valid lines must stay");
+        assert_eq!(
+            a.number(mallory).await?,
+            1,
+            "the last valid lines must stay"
+        );
         let refusal = a
             .postgres
             .refusal(&a.postgres.inputs())

@@ -21,7 +21,10 @@ fn a_clone_replaces_a_directory_and_keeps_the_old_one_until_it_is_discarded() {
         b.postgres
             .clone_from(&a.upstream(&b, 1), None, progress)
             .await?;
-        assert!(seen.borrow().done_bytes > 0, "progress must be reported in bytes");
+        assert!(
+            seen.borrow().done_bytes > 0,
+            "progress must be reported in bytes"
+        );
         assert_ne!(b.postgres.control_data().await?.system_identifier, before);
         assert!(b.path().join("data.old-1/PG_VERSION").is_file());
         assert!(b.postgres.has_standby_signal());
@@ -92,11 +95,18 @@ fn a_clone_from_another_database_is_refused_before_anything_is_touched() {
         let other_cluster = Server::new(&bin, "a").await?;
         a.bootstrap().await?;
         other_cluster.bootstrap().await?;
-        other_cluster.postgres.apply_config(&other_cluster.inputs()).await?;
+        other_cluster
+            .postgres
+            .apply_config(&other_cluster.inputs())
+            .await?;
         b.follow_by_clone(&a, 1).await?;
         b.stop().await?;
         let wanted = b.postgres.control_data().await?.system_identifier;
-        let found = other_cluster.postgres.control_data().await?.system_identifier;
+        let found = other_cluster
+            .postgres
+            .control_data()
+            .await?
+            .system_identifier;
         let before = fingerprint(b.path())?;
         let (progress, _) = watch::channel(Progress::default());
         let upstream = other_cluster.upstream(&b, 1);
@@ -113,7 +123,11 @@ fn a_clone_from_another_database_is_refused_before_anything_is_touched() {
             message.contains(&wanted.to_string()) && message.contains(&found.to_string()),
             "{message}"
         );
-        assert_eq!(fingerprint(b.path())?, before, "the refused clone changed files");
+        assert_eq!(
+            fingerprint(b.path())?,
+            before,
+            "the refused clone changed files"
+        );
         b.follow_by_clone(&a, 2).await
     });
 }
@@ -324,7 +338,10 @@ fn a_separate_wal_directory_and_tablespaces_are_cloned_where_they_belong() {
             );
             let location =
                 b.text("SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 's'");
-            assert_eq!(location.await?, b.path().join("space").display().to_string());
+            assert_eq!(
+                location.await?,
+                b.path().join("space").display().to_string()
+            );
         }
         // A mapped directory that is not yet a tablespace, and holds only `lost+found` like a new
         // volume.

@@ -62,7 +62,10 @@ fn a_commit_is_seen_waiting_behind_the_fence_and_passing_without_it() {
         a.postgres.nudge().await?;
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         while a.number(waiting).await? > 0 {
-            ensure!(begin.elapsed() < LIMIT, "the canary commit is still waiting");
+            ensure!(
+                begin.elapsed() < LIMIT,
+                "the canary commit is still waiting"
+            );
         }
         Ok(())
     });
@@ -81,7 +84,8 @@ fn walsenders_take_a_new_rule_and_one_that_is_ended_comes_back_with_it() {
         a.postgres
             .end_walsenders(&["b~00000001~1".to_owned()])
             .await?;
-        let is_back = |walsender: &Sender| walsender.started_unix_ms > loaded && walsender.sync_priority > 0;
+        let is_back =
+            |walsender: &Sender| walsender.started_unix_ms > loaded && walsender.sync_priority > 0;
         sender(&a, is_back).await?;
         // The standby's acknowledgment releases the commit.
         a.run("CREATE TABLE confirmed (i int)").await?;
@@ -202,10 +206,7 @@ async fn sender(server: &Server, wanted: impl Fn(&Sender) -> bool) -> Result<Sen
         if let Some(found) = senders.iter().find(|walsender| wanted(walsender)) {
             return Ok(found.clone());
         }
-        ensure!(
-            begin.elapsed() < LIMIT,
-            "no walsender matches: {senders:?}"
-        );
+        ensure!(begin.elapsed() < LIMIT, "no walsender matches: {senders:?}");
         sleep(Duration::from_millis(10)).await;
     }
 }

@@ -86,12 +86,19 @@ async fn seals(bin: std::path::PathBuf, delay: Option<&'static str>) -> Result<(
     );
     ensure!(b.number("SELECT count(*) FROM t").await? == 0);
     let read = b.postgres.end_of_held_wal().await?;
-    ensure!(read.1 >= written, "{read:?} is before the acknowledged position {written}");
+    ensure!(
+        read.1 >= written,
+        "{read:?} is before the acknowledged position {written}"
+    );
     assert_eq!(end_of_recovery(&b).await?, read);
     assert_eq!(b.promote(2, 3).await?.fork, read.1);
     assert_eq!(b.number("SELECT count(*) FROM t").await?, 1000);
     let later = "SELECT count(*) FROM pg_class WHERE relname = 'after_the_seal'";
-    assert_eq!(b.number(later).await?, 0, "the standby received WAL after the seal");
+    assert_eq!(
+        b.number(later).await?,
+        0,
+        "the standby received WAL after the seal"
+    );
     Ok(())
 }
 

@@ -38,8 +38,10 @@ pub fn hold_before_signal(pid: i32, to: i32, held: &Sender<()>, go: &Receiver<()
         let is_to = i32::try_from(registers.rdi).is_ok_and(|target| target == to);
         Ok(registers.orig_rax == KILL && is_to && registers.rsi == Signal::SIGHUP as u64)
     })?;
-    held.send(()).context("report that the process is stopped")?;
-    go.recv_timeout(LIMIT).context("wait for the signal to resume")?;
+    held.send(())
+        .context("report that the process is stopped")?;
+    go.recv_timeout(LIMIT)
+        .context("wait for the signal to resume")?;
     ptrace::detach(stopped, None).context("detach from the process")
 }
 
@@ -63,7 +65,10 @@ fn stop_when(pid: i32, mut is_time: impl FnMut(Pid) -> Result<bool>) -> Result<P
         if pending.is_none() && is_time(pid)? {
             return Ok(pid);
         }
-        ensure!(begin.elapsed() < LIMIT, "timed out waiting for the condition");
+        ensure!(
+            begin.elapsed() < LIMIT,
+            "timed out waiting for the condition"
+        );
         ptrace::syscall(pid, pending.take()).context("resume the process")?;
     }
 }

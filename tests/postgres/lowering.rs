@@ -67,7 +67,10 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         let wrong = a
             .postgres
             .lower_parameters(&lower, TimelineId(2), Lsn(start.0 - 8));
-        assert!(wrong.await.is_err(), "must refuse a position other than the start of the grant");
+        assert!(
+            wrong.await.is_err(),
+            "must refuse a position other than the start of the grant"
+        );
         let end = a
             .postgres
             .lower_parameters(&lower, TimelineId(2), start)
@@ -95,7 +98,10 @@ fn lower_values_are_recorded_by_the_primary_and_followed_by_its_standby() {
         b.wait_replayed(a.flushed().await?).await?;
         assert_eq!(b.text("SHOW max_connections").await?, "100");
         let free = waits(&b, name).await?.context("a restart is pending")?;
-        assert!(!free.is_held, "after replaying the record, a plain restart lowers the value");
+        assert!(
+            !free.is_held,
+            "after replaying the record, a plain restart lowers the value"
+        );
         b.stop().await?;
         b.postgres.start_standby(&follows).await?;
         b.postgres.wait_answering(LIMIT).await?;
@@ -207,7 +213,12 @@ fn a_value_that_the_run_refuses_is_taken_back() {
             .await?;
         let lower = wants(&a, name, "0");
         a.postgres.apply_config(&lower).await?;
-        assert!(waits(&a, name).await?.context("a restart is pending")?.is_held);
+        assert!(
+            waits(&a, name)
+                .await?
+                .context("a restart is pending")?
+                .is_held
+        );
         let start = stop_cleanly(&a, TimelineId(3)).await?;
         let run = a.postgres.lower_parameters(&lower, TimelineId(3), start);
         assert!(run.await.is_err(), "a prepared transaction exists");

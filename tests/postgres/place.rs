@@ -52,7 +52,10 @@ fn bins() -> Result<Vec<PathBuf>> {
         return Ok(std::env::split_paths(&list).collect());
     }
     let me = std::env::current_exe()?;
-    let target = me.ancestors().nth(3).context("the test binary is not under target/")?;
+    let target = me
+        .ancestors()
+        .nth(3)
+        .context("the test binary is not under target/")?;
     let mut found = Vec::new();
     for root in [Path::new("/usr/lib/postgresql"), &target.join("postgres")] {
         for entry in root.read_dir().into_iter().flatten().flatten() {
@@ -72,7 +75,10 @@ fn bins() -> Result<Vec<PathBuf>> {
 
 fn guard_program() -> Result<PathBuf> {
     let me = std::env::current_exe()?;
-    let folder = me.ancestors().nth(2).context("the test binary is not under target/")?;
+    let folder = me
+        .ancestors()
+        .nth(2)
+        .context("the test binary is not under target/")?;
     let program = folder.join("clusterd-guard");
     ensure!(
         program.is_file(),
@@ -164,7 +170,8 @@ pub fn os_user() -> String {
 
 /// Changes the owner of a path to the user that servers run as.
 pub fn hand_over(path: &Path) -> Result<()> {
-    let user = nix::unistd::User::from_name(&os_user())?.context("the server's OS user does not exist")?;
+    let user =
+        nix::unistd::User::from_name(&os_user())?.context("the server's OS user does not exist")?;
     Ok(nix::unistd::chown(path, Some(user.uid), Some(user.gid))?)
 }
 

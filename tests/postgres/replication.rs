@@ -24,7 +24,10 @@ fn a_standby_follows_under_its_name_is_detached_and_attached_again() {
         let follows = b
             .wait_status("streaming", |status| match status {
                 PostgresStatus::Standby(standby)
-                    if standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming) =>
+                    if standby
+                        .receiver
+                        .as_ref()
+                        .is_some_and(|receiver| receiver.is_streaming) =>
                 {
                     Some(standby.clone())
                 }
@@ -87,9 +90,7 @@ fn x1_a_restarted_standby_proves_its_end_of_wal_before_its_position_counts() {
             proven.end_of_wal() >= acknowledged,
             "{proven:?} {acknowledged}"
         );
-        println!(
-            "{under_reports} polls saw less than was acknowledged, all before the end of WAL"
-        );
+        println!("{under_reports} polls saw less than was acknowledged, all before the end of WAL");
         b.promote(2, 3).await?;
         assert_eq!(b.number("SELECT count(*) FROM t").await?, 40000);
         Ok(())
@@ -241,7 +242,10 @@ fn members_stream_and_rewind_over_tls_when_it_is_configured() {
         let a = Server::with(&bin, "a", with_tls).await?;
         let problems = a.postgres.validate_parameters(&Default::default()).await?;
         if !problems.is_empty() {
-            assert!(problems.iter().any(|problem| problem.contains("SSL")), "{problems:?}");
+            assert!(
+                problems.iter().any(|problem| problem.contains("SSL")),
+                "{problems:?}"
+            );
             println!("{}: this build has no TLS", bin.display());
             return Ok(());
         }

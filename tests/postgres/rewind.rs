@@ -57,7 +57,11 @@ fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() 
         );
         // A clone would be the next step, so the WAL that only A has is saved first.
         let saved_dir = a.state_dir().join("divergent-wal");
-        assert!(saved_dir.read_dir()?.count() == 1, "{}", saved_dir.display());
+        assert!(
+            saved_dir.read_dir()?.count() == 1,
+            "{}",
+            saved_dir.display()
+        );
         a.start().await?;
         let ended = a.wait_end_of_wal().await?;
         assert!(ended.end_of_wal() > promotion.fork && ended.timeline == TimelineId(2));
@@ -66,8 +70,13 @@ fn a_crashed_primary_that_carries_the_signal_is_recovered_rewound_and_follows() 
             .postgres
             .rewind(&upstream, &[TimelineId(2)], promotion.fork)
             .await?;
-        let saved = outcome.divergent_wal.expect("the divergent WAL is small enough to keep");
-        assert!(saved.read_dir()?.count() >= 1, "the divergent WAL must be saved");
+        let saved = outcome
+            .divergent_wal
+            .expect("the divergent WAL is small enough to keep");
+        assert!(
+            saved.read_dir()?.count() >= 1,
+            "the divergent WAL must be saved"
+        );
         assert!(a.postgres.has_standby_signal() && a.postgres.any_marker().is_none());
         let slot = upstream.slot.clone().expect("tests use slots");
         b.postgres
@@ -143,7 +152,10 @@ fn x28_a_diverged_old_primary_under_a_sync_name_is_seen_as_poison() {
                     assert_eq!(name, "a~00000001~2");
                     return Ok(());
                 }
-                _ => ensure!(begin.elapsed() < LIMIT, "the diverged standby was never detected; last status: {seen:?}"),
+                _ => ensure!(
+                    begin.elapsed() < LIMIT,
+                    "the diverged standby was never detected; last status: {seen:?}"
+                ),
             }
         }
     });
@@ -185,7 +197,10 @@ fn a_rewound_server_that_is_not_consistent_is_told_from_one_that_starts_or_is_st
         // B's base backup started at the same checkpoint, so replaying its end-of-backup record
         // clears the rewind's flag in the control file.
         while a.postgres.control_data().await?.backup_end_required {
-            assert!(begin.elapsed() < LIMIT, "the end of the backup was not replayed");
+            assert!(
+                begin.elapsed() < LIMIT,
+                "the end of the backup was not replayed"
+            );
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
         let seen = a.postgres.observe().await;
@@ -302,7 +317,9 @@ fn x18_a_rewind_killed_in_the_middle_is_never_started() {
                 .postgres
                 .rewind(&upstream, &[TimelineId(2)], promotion.fork)
                 .await;
-            killer.await?.with_context(|| format!("kill at stage {stage}"))?;
+            killer
+                .await?
+                .with_context(|| format!("kill at stage {stage}"))?;
             assert!(
                 matches!(result, Err(Error::NeedsClone { .. })),
                 "{stage}: {result:?}"

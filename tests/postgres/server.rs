@@ -360,7 +360,10 @@ fn no_password_is_in_a_log_an_argument_or_a_file_that_others_read() {
         a.bootstrap().await?;
         let b = Server::new(&bin, "b").await?;
         b.follow_by_clone(&a, 1).await?;
-        let secret = CANARY.split(':').next_back().expect("the password has a colon");
+        let secret = CANARY
+            .split(':')
+            .next_back()
+            .expect("the password has a colon");
         for server in [&a, &b] {
             server.run("SELECT 1").await?;
             assert!(
@@ -441,7 +444,11 @@ fn another_minor_version_that_is_installed_waits_for_a_restart() {
         server.bootstrap().await?;
         let waits = || async {
             let found = server.postgres.pending_restart().await?.what;
-            Ok::<_, anyhow::Error>(found.into_iter().find(|pending| pending.name == SERVER_VERSION))
+            Ok::<_, anyhow::Error>(
+                found
+                    .into_iter()
+                    .find(|pending| pending.name == SERVER_VERSION),
+            )
         };
         assert_eq!(waits().await?, None);
         let runs = server.text("SHOW server_version").await?;

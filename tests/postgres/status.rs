@@ -55,7 +55,10 @@ fn every_condition_of_a_server_is_seen() {
             })
             .await;
         stop_everything(pid, Signal::SIGCONT)?;
-        assert!(hung?, "the hung server must be reported as a former primary");
+        assert!(
+            hung?,
+            "the hung server must be reported as a former primary"
+        );
         a.primary().await?;
         a.crash().await?;
         assert!(matches!(

@@ -29,7 +29,10 @@ async fn is_held_up_and_ends_within_its_budget(server: &Server) -> Result<()> {
     let ended = server.postgres.stop_budgeted(BUDGET).await?;
     ensure!(ended == StopMode::Immediate, "{ended:?}");
     let took = begin.elapsed();
-    ensure!(took < BUDGET + Duration::from_secs(2), "the stop took {took:?}");
+    ensure!(
+        took < BUDGET + Duration::from_secs(2),
+        "the stop took {took:?}"
+    );
     // The shutdown checkpoint was written. Only a process that did not exit delayed the stop.
     let PostgresStatus::Stopped(stopped) = server.postgres.observe().await else {
         anyhow::bail!("the server is not stopped");
@@ -54,9 +57,10 @@ fn x13_a_frozen_standby_does_not_hold_up_a_stop_beyond_its_budget() {
         let receiver = b
             .wait_status("a receiver", |status| match status {
                 // A receiver that is still starting may be replaced by another.
-                PostgresStatus::Standby(standby) => {
-                    standby.receiver.clone().filter(|receiver| receiver.is_streaming)
-                }
+                PostgresStatus::Standby(standby) => standby
+                    .receiver
+                    .clone()
+                    .filter(|receiver| receiver.is_streaming),
                 _ => None,
             })
             .await?;
@@ -96,7 +100,10 @@ fn x14_an_archive_command_that_hangs_does_not_hold_up_a_stop_beyond_its_budget()
         };
         let begin = Instant::now();
         while hanging() == 0 {
-            ensure!(begin.elapsed() < crate::place::LIMIT, "archive_command never started");
+            ensure!(
+                begin.elapsed() < crate::place::LIMIT,
+                "archive_command never started"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         is_held_up_and_ends_within_its_budget(&a).await?;

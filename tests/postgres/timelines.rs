@@ -27,7 +27,10 @@ fn x20_a_promotion_takes_exactly_the_number_it_is_given() {
         let expected: Vec<String> = (2..=7)
             .map(|number| format!("{number:08X}.history"))
             .collect();
-        assert_eq!(histories, expected, "a standby requests each of these history files");
+        assert_eq!(
+            histories, expected,
+            "a standby requests each of these history files"
+        );
         let text = std::fs::read_to_string(a.data_dir().join("pg_wal/00000007.history"))?;
         assert_eq!(
             text.trim().lines().count(),
@@ -69,7 +72,10 @@ fn a_standby_that_crashes_after_numbers_nobody_used_still_has_what_it_received()
         b.start().await?;
         b.wait_end_of_wal().await?;
         let has = b.standby().await?.end_of_wal();
-        anyhow::ensure!(has >= had, "the WAL ends at {has}, but ended at {had} before the crash");
+        anyhow::ensure!(
+            has >= had,
+            "the WAL ends at {has}, but ended at {had} before the crash"
+        );
         Ok(())
     });
 }
@@ -212,7 +218,10 @@ fn a_standby_that_missed_two_promotions_within_one_segment_still_follows() {
         }
         let segment = a.postgres.control_data().await?.wal_segment_bytes;
         let (first, second) = (forks[0].0 / segment, forks[1].0 / segment);
-        assert_eq!(first, second, "test setup failed: the forks are in different segments");
+        assert_eq!(
+            first, second,
+            "test setup failed: the forks are in different segments"
+        );
         let names = a.data_dir().join("pg_wal").read_dir()?.flatten();
         let mut names = names.filter_map(|entry| entry.file_name().into_string().ok());
         let is_renamed = |name: String| name.starts_with("00000003") && name.ends_with(".partial");

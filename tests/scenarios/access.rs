@@ -64,7 +64,10 @@ fn lines_of_access_follow_the_role_and_can_keep_no_member_out() -> Result<()> {
     };
     for member in &cluster.members {
         let start = format!("{}: hba.30: ", member.name);
-        ensure!(output.contains(&start), "not every member reported the error: {output}");
+        ensure!(
+            output.contains(&start),
+            "not every member reported the error: {output}"
+        );
     }
     ensure!(cluster.ctl(&["settings", "show", "-o", "tsv"])? == before);
 

@@ -82,7 +82,10 @@ fn a_backup_without_room_for_its_copy_says_so_and_leaves_nothing() -> Result<()>
     let name = member.name.clone();
     let create = ["backup", "create", "--member", &name];
     let refused = cluster.ctl(&create);
-    let message = format!("{:#}", refused.expect_err("the disk is too full for a backup"));
+    let message = format!(
+        "{:#}",
+        refused.expect_err("the disk is too full for a backup")
+    );
     println!("{message}");
     ensure!(message.contains("not enough disk space: 1"), "{message}");
     let spool = member.state_dir().join("postgres/backup-spool");

@@ -8,13 +8,17 @@ fn wait_rows(cluster: &Cluster, primary: usize, standby: usize) -> Result<()> {
     cluster.sql(primary, "INSERT INTO t DEFAULT VALUES")?;
     let rows = cluster.sql(primary, "SELECT count(*) FROM t")?;
     cluster.sql(primary, "SELECT pg_switch_wal()")?;
-    wait_until("the standby replays the rows from the archive", 2 * PATIENCE, || {
-        let copied = cluster.sql(standby, "SELECT count(*) FROM t");
-        match copied.map_err(|error| error.to_string())? {
-            copied if copied == rows => Ok(()),
-            copied => Err(format!("{copied:?} of {rows:?}")),
-        }
-    })
+    wait_until(
+        "the standby replays the rows from the archive",
+        2 * PATIENCE,
+        || {
+            let copied = cluster.sql(standby, "SELECT count(*) FROM t");
+            match copied.map_err(|error| error.to_string())? {
+                copied if copied == rows => Ok(()),
+                copied => Err(format!("{copied:?} of {rows:?}")),
+            }
+        },
+    )
 }
 
 /// Waits until some member streams WAL to the standby, or none does.

@@ -138,7 +138,9 @@ fn pgbackrest_behind_the_same_commands_undoes_a_mistaken_delete_too() -> Result<
 #[test]
 fn a_stanza_is_proven_looked_at_and_the_running_cluster_is_put_back_from_it() -> Result<()> {
     let fixture = Room::of(Wanted::new("stanza").pgbackrest())?;
-    fixture.cluster.ctl(&["settings", "set", "incrementals=3"])?;
+    fixture
+        .cluster
+        .ctl(&["settings", "set", "incrementals=3"])?;
     fixture.fill(1, 100)?;
     for kind in ["(full)", "(since 20"] {
         let output = fixture.cluster.ctl(&["backup", "create"])?;
@@ -150,7 +152,10 @@ fn a_stanza_is_proven_looked_at_and_the_running_cluster_is_put_back_from_it() ->
     let output = Host::run(fixture.verify(&["--level", "start", "--lsn", &lsn])?)?;
     ensure!(output.contains("SUCCESSFUL"), "{output}");
     let output = Host::run(fixture.tool("audit", &[]))?;
-    ensure!(output.contains("Point-in-time recovery is possible"), "{output}");
+    ensure!(
+        output.contains("Point-in-time recovery is possible"),
+        "{output}"
+    );
     let restore = ["restore", "--lsn", &lsn, "--reason", "a mistake", "--yes"];
     fixture.cluster.ctl(&restore)?;
     fixture.cluster.wait_healthy(PATIENCE)?;
@@ -175,7 +180,9 @@ fn spoil(folder: &Path) -> Result<()> {
             let entry = entry?;
             match entry.metadata()? {
                 metadata if metadata.is_dir() => folders.push(entry.path()),
-                metadata if metadata.is_file() => largest = largest.max((metadata.len(), entry.path())),
+                metadata if metadata.is_file() => {
+                    largest = largest.max((metadata.len(), entry.path()))
+                }
                 _ => {}
             }
         }
@@ -193,7 +200,9 @@ fn undo_a_mistaken_delete(mut fixture: Room) -> Result<()> {
     ensure!(output.contains(" completed ("), "{output}");
     let listed = fixture.cluster.ctl(&["backup", "list", "-o", "json"])?;
     let listed: Vec<Value> = serde_json::from_str(&listed)?;
-    let complete = listed.last().and_then(|backup| backup["ended_unix_ms"].as_u64());
+    let complete = listed
+        .last()
+        .and_then(|backup| backup["ended_unix_ms"].as_u64());
     let complete = UNIX_EPOCH + Duration::from_millis(complete.context("a backup")?);
     // pgBackRest reports times in whole seconds.
     wait_until(
@@ -290,7 +299,10 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
         }
     })?;
     wait_until("status reports the failure", PATIENCE, || {
-        let status = fixture.cluster.status().map_err(|error| error.to_string())?;
+        let status = fixture
+            .cluster
+            .status()
+            .map_err(|error| error.to_string())?;
         match status.contains("FAILING for") {
             true => Ok(()),
             false => Err(status),
@@ -300,9 +312,13 @@ fn a_repository_that_is_away_stops_neither_daemon_nor_commits() -> Result<()> {
     fixture.cluster.wait_archived()?;
     wait_until("status reports that archiving resumed", PATIENCE, || {
         // Segments archived before this daemon's first poll do not count as a success.
-        fixture.run("SELECT pg_switch_wal()")
+        fixture
+            .run("SELECT pg_switch_wal()")
             .map_err(|error| error.to_string())?;
-        let status = fixture.cluster.status().map_err(|error| error.to_string())?;
+        let status = fixture
+            .cluster
+            .status()
+            .map_err(|error| error.to_string())?;
         match status.contains("ago) are archived") && !status.contains("FAILING for") {
             true => Ok(()),
             false => Err(status),
@@ -350,7 +366,8 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
     let filled = fixture.one("SELECT extract(epoch FROM clock_timestamp())::text")?;
     let filled: f64 = filled.parse()?;
     wait_until("the metric covers the rows", PATIENCE, || {
-        fixture.run("SELECT pg_switch_wal()")
+        fixture
+            .run("SELECT pg_switch_wal()")
             .map_err(|error| error.to_string())?;
         let seen = fixture.metric("clusterd_archive_last_recoverable_time");
         match seen.map_err(|error| error.to_string())? {
@@ -367,7 +384,8 @@ fn archiving_is_switched_on_while_the_cluster_runs() -> Result<()> {
 #[test]
 fn a_backup_is_proven_and_pruning_leaves_what_a_restore_needs() -> Result<()> {
     let mut fixture = Room::new("proven")?;
-    let copies = |fixture: &Room| -> Result<usize> { Ok(std::fs::read_dir(fixture.home()?)?.count()) };
+    let copies =
+        |fixture: &Room| -> Result<usize> { Ok(std::fs::read_dir(fixture.home()?)?.count()) };
     fixture.fill(1, 100)?;
     fixture.cluster.ctl(&["backup", "create"])?;
     fixture.fill(101, 200)?;
@@ -423,7 +441,10 @@ fn a_backup_is_proven_and_pruning_leaves_what_a_restore_needs() -> Result<()> {
 
     let policy = ["--keep-window", "0s", "--keep-at-least", "1"];
     let planned = Host::run(fixture.tool("prune", &policy))?;
-    ensure!(planned.contains("Dry run: nothing was changed"), "{planned}");
+    ensure!(
+        planned.contains("Dry run: nothing was changed"),
+        "{planned}"
+    );
     let pruned = Host::run(fixture.tool("prune", &[&policy[..], &["--yes"]].concat()))?;
     println!("{pruned}");
     ensure!(
@@ -500,14 +521,21 @@ fn a_standby_is_made_anew_of_the_repository() -> Result<()> {
     let primary = fixture.cluster.wait_healthy(PATIENCE)?;
     let standby = (0..3).find(|it| *it != primary).context("a standby")?;
     let name = fixture.cluster.members[standby].name.clone();
-    let before = fixture.cluster.members[standby].data_dir().metadata()?.ino();
-    fixture.cluster
+    let before = fixture.cluster.members[standby]
+        .data_dir()
+        .metadata()?
+        .ino();
+    fixture
+        .cluster
         .ctl(&["reinit", &name, "--from-backup", "--yes"])?;
     ensure!(
         fixture.cluster.wait_healthy(2 * PATIENCE)? == primary,
         "the primary changed"
     );
-    let after = fixture.cluster.members[standby].data_dir().metadata()?.ino();
+    let after = fixture.cluster.members[standby]
+        .data_dir()
+        .metadata()?
+        .ino();
     ensure!(before != after, "it is the old directory");
     let log = std::fs::read_to_string(fixture.cluster.members[standby].log())?;
     ensure!(
@@ -570,7 +598,8 @@ fn a_backup_is_proven_by_what_a_running_standby_holds() -> Result<()> {
     fixture.fill(1, 1000)?;
     fixture.cluster.ctl(&["backup", "create"])?;
     fixture.run("CREATE DATABASE other")?;
-    fixture.run("CREATE TABLE texts AS SELECT now() AS at, 1.5::float8 AS x, repeat('é', 9) AS t")?;
+    fixture
+        .run("CREATE TABLE texts AS SELECT now() AS at, 1.5::float8 AS x, repeat('é', 9) AS t")?;
     let writers = fixture.cluster.start_writers(4)?;
     let primary = fixture.cluster.wait_healthy(PATIENCE)?;
     let standby = &fixture.cluster.members[(primary + 1) % 3];
@@ -578,7 +607,8 @@ fn a_backup_is_proven_by_what_a_running_standby_holds() -> Result<()> {
         let socket = member.state_dir().join("socket");
         format!("host='{}' user=postgres dbname=postgres", socket.display())
     };
-    let output = Host::run(fixture.verify(&["--level", "replay", "--against", &against(standby)])?)?;
+    let output =
+        Host::run(fixture.verify(&["--level", "replay", "--against", &against(standby)])?)?;
     println!("{output}");
     ensure!(
         output.contains("SUCCESSFUL") && output.contains("compared with the standby's"),
@@ -591,7 +621,10 @@ fn a_backup_is_proven_by_what_a_running_standby_holds() -> Result<()> {
 
     let of_primary = against(&fixture.cluster.members[primary]);
     let refused = Host::run(fixture.verify(&["--level", "replay", "--against", &of_primary])?);
-    let refused = format!("{:#}", refused.expect_err("a primary cannot be paused at an LSN"));
+    let refused = format!(
+        "{:#}",
+        refused.expect_err("a primary cannot be paused at an LSN")
+    );
     ensure!(refused.contains("must name a standby"), "{refused}");
     fixture.cluster.finish()
 }
@@ -647,7 +680,10 @@ fn a_copy_has_its_tablespaces_for_itself_and_cannot_write_into_those_of_the_live
     fixture.cluster.wait_archived()?;
     let before = all(&late)?;
     let failed = Host::run(fixture.verify(&[])?);
-    let failed = format!("{:#}", failed.expect_err("the copy may not use the live tablespace"));
+    let failed = format!(
+        "{:#}",
+        failed.expect_err("the copy may not use the live tablespace")
+    );
     println!("{failed}");
     ensure!(failed.contains("take another backup"), "{failed}");
     ensure!(

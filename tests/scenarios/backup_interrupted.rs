@@ -101,9 +101,11 @@ fn the_cluster_knows_it_without_the_repository(cluster: &Cluster) -> Result<()> 
     let there = listed(cluster)?;
     ensure!(there.len() == 1, "{there:?}");
     cluster.close_repository()?;
-    wait_until("the catalog lists the backup", PATIENCE, || match listed(cluster) {
-        Ok(known) if known == there => Ok(()),
-        other => Err(format!("{other:?}")),
+    wait_until("the catalog lists the backup", PATIENCE, || {
+        match listed(cluster) {
+            Ok(known) if known == there => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })?;
     let output = cluster.ctl_command(&["backup", "list"])?.output()?;
     let output = String::from_utf8_lossy(&output.stderr).into_owned();

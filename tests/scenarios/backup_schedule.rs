@@ -99,7 +99,10 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
     let runner = text(&begun["backups"]["newest"]["member"])?;
     let leader = text(&begun["raft_leader"])?;
     ensure!(runner != leader, "{runner} leads");
-    ensure!(runner != text(&begun["primary"])?, "{runner} is the primary");
+    ensure!(
+        runner != text(&begun["primary"])?,
+        "{runner} is the primary"
+    );
 
     let lost = place(&cluster, &leader)?;
     cluster.members[lost].kill_daemon()?;
@@ -140,9 +143,12 @@ fn a_scheduled_backup_outlives_its_leader_and_is_taken_once() -> Result<()> {
 
     // The daemon that runs the next backup dies; after a restart it reports the failure.
     cluster.ctl(&["settings", "set", "backup_schedule=* * * * *", "--yes"])?;
-    let second = wait_run(&cluster, "the next scheduled backup", 2 * PATIENCE, |next| {
-        is_open(next) && next["due_unix_ms"] != run["due_unix_ms"]
-    })?;
+    let second = wait_run(
+        &cluster,
+        "the next scheduled backup",
+        2 * PATIENCE,
+        |next| is_open(next) && next["due_unix_ms"] != run["due_unix_ms"],
+    )?;
     ensure!(second["backups"]["schedule"] == "* * * * *", "{second}");
     let due = second["backups"]["newest"]["due_unix_ms"].as_u64();
     let next = second["backups"]["next_unix_ms"].as_u64();

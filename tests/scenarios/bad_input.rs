@@ -47,7 +47,10 @@ fn bad_configurations_are_refused_and_change_nothing() -> Result<()> {
         let code = cluster.members[0].wait_for_end(PATIENCE)?;
         let log = tail(&cluster.members[0].log(), 30);
         ensure!(code == 2 || code == 1, "{to}: ended with {code}");
-        ensure!(log.contains(expected), "{to}: nothing about {expected}: {log}");
+        ensure!(
+            log.contains(expected),
+            "{to}: nothing about {expected}: {log}"
+        );
         std::fs::remove_file(cluster.members[0].log())?;
         ensure!(prints(&cluster)? == before, "{to}: a directory changed");
     }
@@ -88,7 +91,11 @@ fn member_with_another_secret_is_kept_out() -> Result<()> {
             .map(|member| tail(&member.log(), 50))
             .collect();
         let is_logged = logs.iter().any(|log| log.contains("secret"));
-        if is_logged { Ok(()) } else { Err(logs.concat()) }
+        if is_logged {
+            Ok(())
+        } else {
+            Err(logs.concat())
+        }
     })?;
     cluster.expect_error("secret");
     cluster.finish()
@@ -139,7 +146,10 @@ fn changes_without_the_token_are_refused() -> Result<()> {
         let answer = command.output().context("run clusterctl")?;
         let expected = String::from_utf8_lossy(&answer.stderr).into_owned();
         ensure!(!answer.status.success(), "it was done: {expected}");
-        ensure!(expected.contains("token"), "nothing about the token: {expected}");
+        ensure!(
+            expected.contains("token"),
+            "nothing about the token: {expected}"
+        );
     }
     ensure!(
         cluster.wait_healthy(PATIENCE)? == primary,
@@ -246,18 +256,17 @@ fn member_with_the_store_of_another_cluster_is_refused_by_both_sides() -> Result
             false => Err(silent.concat()),
         }
     })?;
-    cluster_tests::stays(
-        "the cluster is unaffected",
-        Duration::from_secs(5),
-        || {
-            let is_same = cluster.primaries() == [primary]
-                && cluster
-                    .get(primary, "/history")
-                    .is_ok_and(|answer| answer.body == history);
-            if is_same { Ok(()) } else { Err(cluster.seen()) }
-        },
-    )?;
-    ensure!(files(&cluster)? == before, "the rejected member's files changed");
+    cluster_tests::stays("the cluster is unaffected", Duration::from_secs(5), || {
+        let is_same = cluster.primaries() == [primary]
+            && cluster
+                .get(primary, "/history")
+                .is_ok_and(|answer| answer.body == history);
+        if is_same { Ok(()) } else { Err(cluster.seen()) }
+    })?;
+    ensure!(
+        files(&cluster)? == before,
+        "the rejected member's files changed"
+    );
     let ready = cluster.get(2, "/readiness")?.status;
     ensure!(ready != 200, "the rejected member reports ready: {ready}");
     cluster.finish()

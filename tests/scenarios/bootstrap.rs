@@ -145,14 +145,18 @@ fn a_new_cluster_lets_clients_in_when_its_own_sql_and_program_are_done_whoever_i
     // Queries through the local socket, because TCP clients are not admitted yet.
     let has_row = |member| at(member, "SELECT count(*) FROM first").is_ok_and(|rows| rows != "0");
     let mut first = None;
-    wait_until("every member has the row of post_command", 2 * PATIENCE, || {
-        first = (0..3)
-            .find(|member| at(*member, "SELECT pg_is_in_recovery()").is_ok_and(|it| it == "f"));
-        match first.is_some() && (0..3).all(has_row) {
-            true => Ok(()),
-            false => Err(format!("primary {first:?}")),
-        }
-    })?;
+    wait_until(
+        "every member has the row of post_command",
+        2 * PATIENCE,
+        || {
+            first = (0..3)
+                .find(|member| at(*member, "SELECT pg_is_in_recovery()").is_ok_and(|it| it == "f"));
+            match first.is_some() && (0..3).all(has_row) {
+                true => Ok(()),
+                false => Err(format!("primary {first:?}")),
+            }
+        },
+    )?;
     let first = first.context("a primary")?;
     // Until the sync quorum is verified, no standby can be promoted.
     wait_until("both standbys are synchronous", PATIENCE, || {

@@ -95,11 +95,11 @@ fn standby_promoted_by_hand_while_nobody_looked_never_follows_with_its_own_rows(
         "the primary changed"
     );
     ensure!(!marker.exists(), "it was not cloned");
-    wait_until("only the granted primary's row", PATIENCE, || {
-        match cluster.sql(standby, "SELECT string_agg(name, ',') FROM who") {
-            Ok(rows) if rows == ["granted"] => Ok(()),
-            seen => Err(format!("{seen:?}")),
-        }
+    wait_until("only the granted primary's row", PATIENCE, || match cluster
+        .sql(standby, "SELECT string_agg(name, ',') FROM who")
+    {
+        Ok(rows) if rows == ["granted"] => Ok(()),
+        seen => Err(format!("{seen:?}")),
     })?;
     cluster.finish()
 }

@@ -30,15 +30,20 @@ fn a_standby_streams_from_the_one_its_tag_names_and_from_the_primary_when_that_o
     set(last, &from(middle))?;
     wait_streams(&cluster, last, middle)?;
     let looped = set(middle, &from(last)).expect_err("neither would get any WAL");
-    ensure!(format!("{looped:#}").contains("replication cycle"), "{looped:#}");
+    ensure!(
+        format!("{looped:#}").contains("replication cycle"),
+        "{looped:#}"
+    );
     cluster.sql(primary, "CREATE TABLE t AS SELECT 42 AS answer")?;
     let has_row = |cluster: &Cluster| {
-        wait_until("the row on the cascaded standby", PATIENCE, || match cluster
-            .sql(last, "SELECT answer FROM t")
-        {
-            Ok(found) if found == ["42"] => Ok(()),
-            other => Err(format!("{other:?}")),
-        })
+        wait_until(
+            "the row on the cascaded standby",
+            PATIENCE,
+            || match cluster.sql(last, "SELECT answer FROM t") {
+                Ok(found) if found == ["42"] => Ok(()),
+                other => Err(format!("{other:?}")),
+            },
+        )
     };
     has_row(&cluster)?;
 

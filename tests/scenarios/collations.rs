@@ -109,7 +109,10 @@ fn l4_a_member_that_sorts_text_otherwise_is_promoted_only_with_permission() -> R
     cluster.ctl(&["settings", "set", "accept_other_collations=", "--yes"])?;
     wait_mismatch(&cluster, (other, ""), true)?;
     let refused = cluster.ctl(&["switchover", "--to", &names[other], "--yes"]);
-    let refused = format!("{:#}", refused.expect_err("the target has the old collation version"));
+    let refused = format!(
+        "{:#}",
+        refused.expect_err("the target has the old collation version")
+    );
     ensure!(refused.contains(" has 9.8"), "{refused}");
     cluster.finish()
 }

@@ -35,7 +35,10 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
     let listed = run(&cluster, &program, &["list", "--repository", old])?;
     ensure!(listed.contains("complete"), "{listed}");
     let audited = run(&cluster, &program, &["audit", "--repository", old])?;
-    ensure!(audited.starts_with("Point-in-time recovery is possible"), "{audited}");
+    ensure!(
+        audited.starts_with("Point-in-time recovery is possible"),
+        "{audited}"
+    );
 
     // Step 3: a new repository for the new cluster, which bootstraps from the old one. The
     // directory of its released lease may remain in the old one.
@@ -81,7 +84,10 @@ fn a_cluster_is_made_of_the_repository_when_every_host_is_lost() -> Result<()> {
     let new = new.to_str().context("a path")?;
     let audited = run(&cluster, &program, &["audit", "--repository", new])?;
     println!("{audited}");
-    ensure!(audited.starts_with("Point-in-time recovery is possible"), "{audited}");
+    ensure!(
+        audited.starts_with("Point-in-time recovery is possible"),
+        "{audited}"
+    );
     ensure!(files()? == before, "the old repository was modified");
     cluster.finish()
 }

@@ -55,9 +55,11 @@ impl Drill {
         let databases =
             (0..cluster.members.len()).filter(|index| !cluster.members[*index].is_witness);
         let canaries = databases.map(|member| cluster.canary(member)).collect();
-        wait_until("the writers are writing", PATIENCE, || match following.count() {
-            rows if rows >= 100 => Ok(()),
-            rows => Err(format!("{rows} rows")),
+        wait_until("the writers are writing", PATIENCE, || {
+            match following.count() {
+                rows if rows >= 100 => Ok(()),
+                rows => Err(format!("{rows} rows")),
+            }
         })?;
         Ok(Self {
             primary,

@@ -78,9 +78,12 @@ fn the_disk_of_one_of_two_standbys_stands_still_it_leaves_the_rule_and_no_commit
     let name = cluster.members[standby].name.clone();
     let fault_at = clock();
     let frozen = Frozen::new(&cluster, standby)?;
-    cluster.wait_rule(primary, "the standby leaves the sync quorum", PATIENCE, |rule| {
-        rule.confirmations == 1 && !rule.members.contains(&name)
-    })?;
+    cluster.wait_rule(
+        primary,
+        "the standby leaves the sync quorum",
+        PATIENCE,
+        |rule| rule.confirmations == 1 && !rule.members.contains(&name),
+    )?;
     drill.wait_writing(clock() + Duration::from_secs(4))?;
     let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");

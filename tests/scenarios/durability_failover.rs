@@ -250,9 +250,12 @@ fn in_sync_a_standby_that_left_the_rule_and_came_back_behind_is_not_promoted_as_
     let behind = (old + 1) % 3;
     let name = cluster.members[behind].name.clone();
     cluster.members[behind].stop_postgres()?;
-    cluster.wait_rule(old, "the standby leaves the sync quorum", PATIENCE, |rule| {
-        rule.confirmations == 1 && !rule.members.contains(&name)
-    })?;
+    cluster.wait_rule(
+        old,
+        "the standby leaves the sync quorum",
+        PATIENCE,
+        |rule| rule.confirmations == 1 && !rule.members.contains(&name),
+    )?;
     let without = clock();
     drill.wait_writing(without + Duration::from_millis(500))?;
     cluster.members[old].kill_host()?;

@@ -165,7 +165,10 @@ fn x7_a_stranger_with_a_standbys_name_is_not_let_in_to_confirm() -> Result<()> {
     stranger.arg(&folder);
     let refused = Host::run(stranger);
     let output = format!("{refused:?}");
-    ensure!(refused.is_err() && output.contains("pg_hba.conf"), "{output}");
+    ensure!(
+        refused.is_err() && output.contains("pg_hba.conf"),
+        "{output}"
+    );
     cluster.members[standby].start()?;
     drill.wait_writing(clock())?;
     drill.end_complete(&cluster)?;
@@ -364,12 +367,14 @@ fn an_old_primary_that_returns_to_standbys_whose_startup_stands_still_loses_noth
         stopped.push(startup);
     }
     cluster.members[old].cut(&Cut::Port(GRPC_PORT))?;
-    wait_until("the old primary has stopped serving", PATIENCE, || {
-        match cluster.primaries()[..] {
+    wait_until(
+        "the old primary has stopped serving",
+        PATIENCE,
+        || match cluster.primaries()[..] {
             [] => Ok(()),
             ref some => Err(format!("{some:?}")),
-        }
-    })?;
+        },
+    )?;
     cluster.members[old].heal()?;
     // The old primary has all rows and may be granted again; no standby may while a WAL receiver
     // runs.

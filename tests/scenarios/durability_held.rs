@@ -75,9 +75,12 @@ fn x1_a_confirming_standby_that_dies_with_the_primary_is_not_read_as_behind() ->
     let receiver = cluster.members[behind].postgres_process("walreceiver")?;
     signal(receiver, Signal::SIGSTOP)?;
     let name = cluster.members[behind].name.clone();
-    cluster.wait_rule(old, "the standby leaves the sync quorum", PATIENCE, |rule| {
-        !rule.members.contains(&name)
-    })?;
+    cluster.wait_rule(
+        old,
+        "the standby leaves the sync quorum",
+        PATIENCE,
+        |rule| !rule.members.contains(&name),
+    )?;
     drill.wait_writing(clock() + Duration::from_millis(500))?;
     cluster.members[confirms].kill_postmaster()?;
     cluster.members[old].kill_host()?;
@@ -138,9 +141,12 @@ fn in_sync_a_paused_standby_hands_what_it_has_to_the_one_that_is_promoted() -> R
     let receiver = cluster.members[behind].postgres_process("walreceiver")?;
     signal(receiver, Signal::SIGSTOP)?;
     let name = cluster.members[behind].name.clone();
-    cluster.wait_rule(old, "the standby leaves the sync quorum", PATIENCE, |rule| {
-        !rule.members.contains(&name)
-    })?;
+    cluster.wait_rule(
+        old,
+        "the standby leaves the sync quorum",
+        PATIENCE,
+        |rule| !rule.members.contains(&name),
+    )?;
     drill.wait_writing(clock() + Duration::from_millis(500))?;
     cluster.members[old].kill_host()?;
     signal(receiver, Signal::SIGCONT)?;
@@ -194,7 +200,10 @@ fn a_standby_that_is_late_on_purpose_still_has_what_was_deleted_and_is_not_promo
         "the standby is not delayed"
     );
     let (is_done, output) = refusal(&cluster, &["switchover", "--to", &name, "--yes"])?;
-    ensure!(!is_done && output.contains("is a delayed standby"), "{output}");
+    ensure!(
+        !is_done && output.contains("is a delayed standby"),
+        "{output}"
+    );
     cluster.members[primary].kill_host()?;
     ensure!(
         cluster.wait_other_primary(primary, PATIENCE)? == other,

@@ -27,9 +27,12 @@ fn goes_on_without(
     let primary = drill.primary;
     let other = 3 - primary - standby;
     let rest = cluster.members[other].name.clone();
-    cluster.wait_rule(primary, "the standby leaves the sync quorum", PATIENCE, |rule| {
-        rule.is(1, &[rest.as_str()])
-    })?;
+    cluster.wait_rule(
+        primary,
+        "the standby leaves the sync quorum",
+        PATIENCE,
+        |rule| rule.is(1, &[rest.as_str()]),
+    )?;
     drill.wait_writing(clock())?;
     let outage = drill.outage_since(since);
     eprintln!("writes waited {outage:?} for the lost standby");
@@ -139,10 +142,14 @@ fn slow_standby_leaves_the_rule_and_stays_out_as_long_as_it_is_slow() -> Result<
         Ok(rule.confirmations == 1 && !rule.members.contains(&name))
     };
     let fault_at = clock();
-    wait_until("the standby leaves the sync quorum", PATIENCE, || match crawl()? {
-        true => Ok(()),
-        false => Err("it is in the sync quorum".to_owned()),
-    })?;
+    wait_until(
+        "the standby leaves the sync quorum",
+        PATIENCE,
+        || match crawl()? {
+            true => Ok(()),
+            false => Err("it is in the sync quorum".to_owned()),
+        },
+    )?;
     stays(
         "it does not rejoin",
         Duration::from_secs(15),
@@ -169,9 +176,12 @@ fn gray_standby_that_is_not_needed_comes_back_only_after_half_a_minute() -> Resu
     let name = cluster.members[standby].name.clone();
     let fault_at = clock();
     cluster.members[standby].stop_postgres()?;
-    cluster.wait_rule(primary, "the standby leaves the sync quorum", PATIENCE, |rule| {
-        rule.confirmations == 1 && !rule.members.contains(&name)
-    })?;
+    cluster.wait_rule(
+        primary,
+        "the standby leaves the sync quorum",
+        PATIENCE,
+        |rule| rule.confirmations == 1 && !rule.members.contains(&name),
+    )?;
     let outage = drill.outage_since(fault_at);
     ensure!(outage < NO_FAILOVER, "commits waited for it: {outage:?}");
     cluster.members[standby].continue_postgres();

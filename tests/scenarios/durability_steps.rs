@@ -123,9 +123,10 @@ impl Round<'_> {
             Step::Proven => {
                 let primary = self.cluster.members[self.primary].host.address.clone();
                 self.cluster.members[self.third].cut(&Cut::PeersPort(vec![primary], 5432))?;
-                let done = self.crash_when("the quorum is verified but not active", |round, durability| {
-                    durability["k"] == round.k
-                });
+                let done = self.crash_when(
+                    "the quorum is verified but not active",
+                    |round, durability| durability["k"] == round.k,
+                );
                 self.cluster.members[self.third].heal()?;
                 done?;
             }
@@ -145,7 +146,11 @@ impl Round<'_> {
 
     /// Starts the change, kills the victim once `has_reached` holds, and checks that the kill was
     /// in time.
-    fn crash_when(&mut self, what: &str, has_reached: impl Fn(&Self, &Value) -> bool) -> Result<()> {
+    fn crash_when(
+        &mut self,
+        what: &str,
+        has_reached: impl Fn(&Self, &Value) -> bool,
+    ) -> Result<()> {
         self.change()?;
         self.wait_open(what, |durability| has_reached(self, durability))?;
         self.kill()?;

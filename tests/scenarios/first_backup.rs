@@ -13,7 +13,11 @@ fn a_new_cluster_begins_with_what_another_one_had_at_a_moment() -> Result<()> {
     old.ctl(&["backup", "create"])?;
     old.sql(0, "INSERT INTO kept VALUES (101)")?;
     let now = "SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00')";
-    let time = old.sql(0, now)?.into_iter().next().context("no timestamp")?;
+    let time = old
+        .sql(0, now)?
+        .into_iter()
+        .next()
+        .context("no timestamp")?;
     old.sql(0, "DELETE FROM kept")?;
     wait_until("the mistake in the archive", PATIENCE, || {
         let switched = old.sql(0, "SELECT pg_walfile_name(pg_switch_wal())");

@@ -133,7 +133,9 @@ fn metric(cluster: &Cluster, member: usize, callback: &str, outcome: &str) -> Re
 fn programs_are_told_of_start_switchover_and_failover_and_one_that_hangs_delays_nothing()
 -> Result<()> {
     let recorder = Notes::new()?;
-    let mut cluster = Wanted::new("callbacks").config(&recorder.config()).start()?;
+    let mut cluster = Wanted::new("callbacks")
+        .config(&recorder.config())
+        .start()?;
     let drill = Drill::begin(&cluster)?;
     let first = drill.primary;
     let [second, third] = [(first + 1) % 3, (first + 2) % 3];

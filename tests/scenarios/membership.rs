@@ -71,7 +71,10 @@ fn a_host_joins_and_one_that_is_gone_is_forgotten() -> Result<()> {
     cluster.wait_streaming(2, PATIENCE)?;
     let too_early = cluster.ctl(&["members", "add", "m4"]);
     let message = format!("{:#}", too_early.expect_err("m4 has not requested to join"));
-    ensure!(message.contains("m4 has not sent a join request"), "{message}");
+    ensure!(
+        message.contains("m4 has not sent a join request"),
+        "{message}"
+    );
     cluster.members[3].start()?;
     wait_until("status shows the join request", PATIENCE, || {
         let output = cluster.status().map_err(|error| error.to_string())?;

@@ -66,7 +66,11 @@ fn promtool(folder: &Path, arguments: &[&str]) -> Result<String> {
 fn rules() -> Result<String> {
     let text = read("config/prometheus/alerts.yml")?;
     let is_content = |line: &&str| !line.trim_start().starts_with('#');
-    Ok(text.lines().filter(is_content).collect::<Vec<_>>().join("\n"))
+    Ok(text
+        .lines()
+        .filter(is_content)
+        .collect::<Vec<_>>()
+        .join("\n"))
 }
 
 /// The value of every line that starts with this key.
@@ -170,7 +174,10 @@ fn promtool_takes_the_alerts_and_the_scrape() -> Result<()> {
     let folder = repository("config/prometheus");
     let output = promtool(&folder, &["check", "rules", "alerts.yml"])?;
     let alerts = told(&rules()?, "- alert:").len();
-    ensure!(output.contains(&format!("{alerts} rules found")), "{output}");
+    ensure!(
+        output.contains(&format!("{alerts} rules found")),
+        "{output}"
+    );
     promtool(&folder, &["check", "config", "prometheus.yml"])?;
     Ok(())
 }
@@ -305,10 +312,7 @@ fn the_dashboard_is_understood_by_grafanas_own_library() -> Result<()> {
     let lost = not_understood(&dashboard)?;
     ensure!(lost.is_empty(), "{lost:#?}");
     let spoilt = not_understood(&dashboard.replacen("\"gridPos\"", "\"gridpos\"", 1))?;
-    ensure!(
-        spoilt.len() == 4,
-        "a typo was not detected: {spoilt:#?}"
-    );
+    ensure!(spoilt.len() == 4, "a typo was not detected: {spoilt:#?}");
     Ok(())
 }
 

@@ -165,7 +165,10 @@ fn what_waits_for_a_restart_is_rolled_through_while_clients_write() -> Result<()
     ensure!(outage < LONGEST_OUTAGE, "{outage:?}");
     let primary = cluster.wait_primary(PATIENCE)?;
     let missing = cluster.missing(primary, &history)?;
-    ensure!(missing.is_empty(), "the rolling restart lost rows: {missing:?}");
+    ensure!(
+        missing.is_empty(),
+        "the rolling restart lost rows: {missing:?}"
+    );
     cluster.finish()
 }
 
@@ -207,7 +210,10 @@ fn a_parameter_that_keeps_postgresql_from_starting_is_taken_back() -> Result<()>
         }
     })?;
     let history = cluster.ctl(&["settings", "history", "-o", "tsv"])?;
-    ensure!(history.contains("could not start with the new parameters"), "{history}");
+    ensure!(
+        history.contains("could not start with the new parameters"),
+        "{history}"
+    );
     cluster.wait_healthy(PATIENCE)?;
     for member in 0..3 {
         wait_shown(&cluster, member, "shared_buffers", "128MB")?;

@@ -348,7 +348,10 @@ fn a_running_patroni_cluster_is_moved_over_by_the_documented_steps() -> Result<(
         guards.push(start_guard(&cluster.members[*index])?);
         cluster.members[*index].start_with(&["--take-over", "--yes"])?;
     }
-    ensure!(cluster.wait_healthy(LONG)? == primary, "the primary changed");
+    ensure!(
+        cluster.wait_healthy(LONG)? == primary,
+        "the primary changed"
+    );
     cluster.ctl(&["wait", "--healthy", "--timeout", "1min"])?;
     at_work(&writers)?;
     patroni.stop_etcd()?;

@@ -121,7 +121,9 @@ fn a_scheduled_switchover_takes_place_at_its_time_and_one_taken_back_does_not() 
     })?;
     let cancellations = events(&cluster, "unscheduled")?;
     ensure!(
-        cancellations.iter().any(|(_, it)| it.contains("not tonight")),
+        cancellations
+            .iter()
+            .any(|(_, it)| it.contains("not tonight")),
         "{cancellations:?}"
     );
     let (history, outage) = drill.end(&cluster)?;
@@ -182,7 +184,10 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
     };
     let taken = (202, "Restart scheduled".to_owned());
     let forbidden = json!({ "schedule": &at, "role": "primary" });
-    ensure!(post(bound, forbidden)? == taken, "the role must be checked only when the restart is due");
+    ensure!(
+        post(bound, forbidden)? == taken,
+        "the role must be checked only when the restart is due"
+    );
     ensure!(post(free, json!({ "schedule": &at }))? == taken);
     let second = post(free, json!({ "schedule": &at }))?;
     let refused = (409, "Another restart is already scheduled".to_owned());
@@ -205,7 +210,8 @@ fn restarts_are_scheduled_over_http_and_bound_to_their_conditions() -> Result<()
     })?;
     ensure!(wall() >= due, "the restart ran early");
     wait_until("the other one is dropped", PATIENCE, || {
-        let dropped = events(&cluster, "schedule-dropped").map_err(|message| format!("{message:#}"))?;
+        let dropped =
+            events(&cluster, "schedule-dropped").map_err(|message| format!("{message:#}"))?;
         match dropped.as_slice() {
             [(_, text)] if text.ends_with("is replica, not primary") => Ok(()),
             other => Err(format!("{other:?}")),

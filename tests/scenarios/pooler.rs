@@ -173,7 +173,10 @@ impl Load {
         let status = self.child.wait()?;
         let output = fs::read_to_string(self.folder.join("output"))?;
         ensure!(status.success() && !output.contains("error"), "{output}");
-        ensure!(output.contains("number of failed transactions: 0"), "{output}");
+        ensure!(
+            output.contains("number of failed transactions: 0"),
+            "{output}"
+        );
         let line = output
             .lines()
             .find(|line| line.starts_with("number of transactions actually processed: "));
@@ -343,9 +346,11 @@ fn a_pgbouncer_is_resumed_whatever_happens() -> Result<()> {
         let note = cluster.members[member]
             .state_dir()
             .join("pgbouncers-paused");
-        wait_until("the marker file is gone", PATIENCE, || match note.exists() {
-            true => Err(format!("{}", note.display())),
-            false => Ok(()),
+        wait_until("the marker file is gone", PATIENCE, || {
+            match note.exists() {
+                true => Err(format!("{}", note.display())),
+                false => Ok(()),
+            }
         })
     };
     note(&cluster, first)?;

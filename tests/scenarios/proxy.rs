@@ -87,12 +87,14 @@ fn haproxy_goes_on_with_the_checks_that_patroni_answered() -> Result<()> {
         for (port, check, to_primary) in CHECKS_OF_PATRONI {
             let conninfo = format!("host=127.0.0.1 port={port}");
             let wanted = if to_primary { "f" } else { "t" };
-            wait_until(&format!("`{check}` selects the right members"), PATIENCE, || {
-                match psql(&cluster, &conninfo, "SELECT pg_is_in_recovery()") {
+            wait_until(
+                &format!("`{check}` selects the right members"),
+                PATIENCE,
+                || match psql(&cluster, &conninfo, "SELECT pg_is_in_recovery()") {
                     Ok(found) if found == wanted => Ok(()),
                     seen => Err(format!("{seen:?}")),
-                }
-            })?;
+                },
+            )?;
         }
         Ok(())
     };

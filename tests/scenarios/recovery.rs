@@ -226,7 +226,10 @@ fn the_schedule_prunes_and_verifies_and_a_damaged_backup_is_told() -> Result<()>
         .iter()
         .position(|it| verification["member"] == *it.name);
     let verifier = verifier.context("its member")?;
-    ensure!(verifier != cluster.wait_primary(PATIENCE)?, "{verification}");
+    ensure!(
+        verifier != cluster.wait_primary(PATIENCE)?,
+        "{verification}"
+    );
     // The archive position is known only after the first segment.
     cluster.sql(primary, "SELECT pg_switch_wal()::text")?;
     let kept = wait_until("every objective is met", PATIENCE, || {

@@ -92,7 +92,10 @@ fn a_reload_reads_the_files_again_in_place_and_interrupts_nobody() -> Result<()>
     })?;
     wait_site(&cluster, primary, "west")?;
 
-    ensure!(cluster.members[primary].daemon_pid()? == pid, "the daemon was restarted");
+    ensure!(
+        cluster.members[primary].daemon_pid()? == pid,
+        "the daemon was restarted"
+    );
     ensure!(epoch()? == timeline, "there was a failover");
     let user = cluster.login().user;
     let query = [

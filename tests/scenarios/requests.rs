@@ -194,7 +194,10 @@ fn settings_are_changed_through_any_member() -> Result<()> {
     for (member, wanted) in [(0, 2), (1, 3), (2, 4)] {
         let k = format!("k={wanted}");
         let reason = format!("through {member}");
-        through(member, &["settings", "set", &k, "--yes", "--reason", &reason])?;
+        through(
+            member,
+            &["settings", "set", &k, "--yes", "--reason", &reason],
+        )?;
         for other in 0..3 {
             wait_until("the change everywhere", PATIENCE, || {
                 let shown = cluster
@@ -280,14 +283,18 @@ fn status_tells_who_confirms_what_is_missing_and_what_overrides_it() -> Result<(
         let live = seen["rules"].as_array().map_or(0, Vec::len);
         members == count && found["is_proven"] == true && live == 1
     };
-    let seen = until(&cluster, "two synchronous standbys", &|seen| confirms(seen, 2))?;
+    let seen = until(&cluster, "two synchronous standbys", &|seen| {
+        confirms(seen, 2)
+    })?;
     let found = &seen["confirming"];
     ensure!(found["survivable_standbys"] == 1, "{found}");
     ensure!(found["survivable_with_primary"] == 0, "{found}");
     let [left, lost] = [(primary + 1) % 3, (primary + 2) % 3];
     let name = cluster.members[left].name.clone();
     cluster.ctl(&["settings", "set", "nosync=true", "--member", &name])?;
-    until(&cluster, "one synchronous standby", &|seen| confirms(seen, 1))?;
+    until(&cluster, "one synchronous standby", &|seen| {
+        confirms(seen, 1)
+    })?;
     // Members apply the change at different times.
     wait_until("status shows the reason", PATIENCE, || {
         let screen = cluster.status().map_err(|error| format!("{error:#}"))?;

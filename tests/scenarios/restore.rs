@@ -62,7 +62,10 @@ fn audit(cluster: &Cluster) -> Result<()> {
         .command_as_postgres(&cluster.backup_program());
     command.args(["audit", "--repository"]).arg(repository);
     let output = Host::run(command)?;
-    ensure!(output.starts_with("Point-in-time recovery is possible"), "{output}");
+    ensure!(
+        output.starts_with("Point-in-time recovery is possible"),
+        "{output}"
+    );
     Ok(())
 }
 
@@ -104,13 +107,17 @@ fn a_cluster_that_is_put_back_has_what_was_then_and_goes_on() -> Result<()> {
     cluster.wait_archived()?;
     audit(&cluster)?;
     cluster.ctl(&["restore", "confirm", "--yes"])?;
-    wait_until("the pre-restore data directories are removed", PATIENCE, || {
-        let aside = kept_beside(&cluster);
-        match aside.is_empty() {
-            true => Ok(()),
-            false => Err(format!("{aside:?}")),
-        }
-    })?;
+    wait_until(
+        "the pre-restore data directories are removed",
+        PATIENCE,
+        || {
+            let aside = kept_beside(&cluster);
+            match aside.is_empty() {
+                true => Ok(()),
+                false => Err(format!("{aside:?}")),
+            }
+        },
+    )?;
     cluster.members[primary].kill_host()?;
     let next = cluster.wait_other_primary(primary, PATIENCE)?;
     cluster.sql(next, "INSERT INTO kept VALUES (202)")?;

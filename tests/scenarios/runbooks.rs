@@ -269,7 +269,10 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
     ensure!(stored.contains(" completed ("), "{stored}");
     cluster.wait_archived()?;
     let audited = done(&cluster, &["audit", "--repository", path(&new)?])?;
-    ensure!(audited.starts_with("Point-in-time recovery is possible"), "{audited}");
+    ensure!(
+        audited.starts_with("Point-in-time recovery is possible"),
+        "{audited}"
+    );
     cluster.ctl(&["dr", "status"])?;
 
     // Step 3: assess the old repository.
@@ -285,7 +288,10 @@ fn a_ransomed_repository_is_replaced_at_once_and_says_what_it_is_worth() -> Resu
     fs::write(&deleted, deleted_was)?;
     give_to_postgres(&deleted)?;
     let audited = done(&cluster, &["audit", "--repository", &old_name])?;
-    ensure!(audited.starts_with("Point-in-time recovery is possible"), "{audited}");
+    ensure!(
+        audited.starts_with("Point-in-time recovery is possible"),
+        "{audited}"
+    );
     done(&cluster, &verify)?;
     cluster.finish()
 }

@@ -164,6 +164,9 @@ fn a_logical_slot_is_refused_where_a_failover_would_lose_it() -> Result<()> {
         Ok(text) => text,
         Err(error) => format!("{error:#}"),
     };
-    ensure!(output.contains("every server starts as a standby"), "{output}");
+    ensure!(
+        output.contains("every server starts as a standby"),
+        "{output}"
+    );
     cluster.finish()
 }

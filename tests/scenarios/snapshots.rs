@@ -302,8 +302,14 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
 
     let output = Host::run(staging.restore(&new, &file, &into))?;
     println!("{output}");
-    ensure!(output.contains("all files match the backup manifest"), "{output}");
-    ensure!(output.contains(&repository.display().to_string()), "{output}");
+    ensure!(
+        output.contains("all files match the backup manifest"),
+        "{output}"
+    );
+    ensure!(
+        output.contains(&repository.display().to_string()),
+        "{output}"
+    );
     // The cluster's own roles get the passwords of the new config files.
     for member in &new.members {
         let text = std::fs::read_to_string(member.config_file())?;
@@ -366,10 +372,15 @@ fn a_snapshot_taken_under_writes_comes_back_on_three_empty_hosts() -> Result<()>
     new.sql(primary, "SELECT pg_switch_wal()")?;
     let refused = new.ctl(&["backup", "create"]);
     let message = format!("{:#}", refused.expect_err("the old cluster's repository"));
-    ensure!(message.contains("configure a different [backup] repository"), "{message}");
+    ensure!(
+        message.contains("configure a different [backup] repository"),
+        "{message}"
+    );
     wait_until("status reports the failure", PATIENCE, || {
         let output = new.status().map_err(|error| error.to_string())?;
-        match output.contains("FAILING for") && output.contains("configure a different [backup] repository") {
+        match output.contains("FAILING for")
+            && output.contains("configure a different [backup] repository")
+        {
             true => Ok(()),
             false => Err(output),
         }
@@ -440,7 +451,12 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
     })?;
     ensure!(open.status == 401, "{}", open.status);
     let no_options = cluster.send(0, "POST", "/snapshot", "")?;
-    ensure!(no_options.status == 400, "{} {}", no_options.status, no_options.body);
+    ensure!(
+        no_options.status == 400,
+        "{} {}",
+        no_options.status,
+        no_options.body
+    );
 
     // One member is down; start the snapshot over HTTP.
     let (source, away) = standbys(&cluster)?;
@@ -462,7 +478,10 @@ fn a_snapshot_is_refused_for_what_is_wrong_and_completes_without_a_member_that_i
     let found = ended(&cluster, &uuid)?;
     ensure!(found["status"] == "completed", "{found}");
     let (word, message) = part(&found, &name);
-    ensure!(word == "missing" && message.contains("was unreachable"), "{found}");
+    ensure!(
+        word == "missing" && message.contains("was unreachable"),
+        "{found}"
+    );
 
     // If the file is removed, the status reports it and no download starts.
     let holder = found["member"].as_str().context("who has it")?.to_owned();
@@ -514,7 +533,10 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     let found = ended(&cluster, &uuid)?;
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
-    ensure!(part(&found, &small).1.contains("not enough disk space"), "{found}");
+    ensure!(
+        part(&found, &small).1.contains("not enough disk space"),
+        "{found}"
+    );
     let left = std::fs::read_dir(cluster.members[second].state_dir().join("snapshots"))?;
     ensure!(
         left.flatten()
@@ -534,7 +556,9 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        part(&found, &source).1.contains("stopped while taking the snapshot"),
+        part(&found, &source)
+            .1
+            .contains("stopped while taking the snapshot"),
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);
@@ -550,7 +574,9 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
     ensure!(
-        part(&found, &source).1.contains("began while the snapshot of epoch"),
+        part(&found, &source)
+            .1
+            .contains("began while the snapshot of epoch"),
         "{found}"
     );
     let _ = signal(copy, Signal::SIGCONT);
@@ -566,7 +592,10 @@ fn a_snapshot_whose_taker_fails_is_failed_with_the_reason() -> Result<()> {
     let found = ended(&cluster, &uuid)?;
     println!("{found:#}");
     ensure!(found["status"] == "failed", "{found}");
-    ensure!(part(&found, &source).1.contains("became unreachable"), "{found}");
+    ensure!(
+        part(&found, &source).1.contains("became unreachable"),
+        "{found}"
+    );
     cluster.members[first].start()?;
     cluster.wait_healthy(2 * PATIENCE)?;
     // The next snapshot succeeds, and nothing remains of the failed ones.
@@ -623,7 +652,10 @@ fn an_encrypted_snapshot_of_a_cluster_with_a_witness_comes_back_with_its_key_onl
     let mut new = Wanted::new("key-restored").members(2, 1).make()?;
     let into = new.members[0].data_dir();
     let (code, output) = failing(staging.restore(&new, &file, &into))?;
-    ensure!(code == Some(3) && output.contains(&reader), "{code:?} {output}");
+    ensure!(
+        code == Some(3) && output.contains(&reader),
+        "{code:?} {output}"
+    );
     ensure!(!into.exists(), "something was touched");
     let mut restore = staging.restore(&new, &file, &into);
     Host::run({

@@ -79,7 +79,10 @@ fn a_standby_cluster_follows_through_failovers_on_both_sides_and_is_promoted() -
     }
     let name = passive.members[(leader + 1) % 3].name.clone();
     let refused = passive.ctl(&["failover", "--to", &name, "--yes"]);
-    let refused = format!("{:#}", refused.expect_err("a standby cluster has no primary"));
+    let refused = format!(
+        "{:#}",
+        refused.expect_err("a standby cluster has no primary")
+    );
     ensure!(refused.contains("promote-cluster"), "{refused}");
 
     // The active cluster fails over to a new timeline.

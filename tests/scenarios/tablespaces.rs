@@ -181,10 +181,7 @@ fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() 
     fixture.cluster.wait_healthy(PATIENCE * 2)?;
     fixture.wait_for(&["fast"], "1502")?;
 
-    ensure!(
-        fingerprint(&aside)? == kept,
-        "the pre-restore data changed"
-    );
+    ensure!(fingerprint(&aside)? == kept, "the pre-restore data changed");
     let log = std::fs::read_to_string(fixture.cluster.members[primary].log())?;
     ensure!(
         log.contains("which pg_rewind would delete"),
@@ -200,12 +197,14 @@ fn a_cluster_is_put_back_with_its_tablespaces_and_taken_back_after_a_failover() 
     fixture.cluster.wait_healthy(PATIENCE * 2)?;
     fixture.wait_for(&["fast"], "1500")?;
     fixture.cluster.ctl(&["restore", "confirm", "--yes"])?;
-    wait_until("the pre-restore data is removed", PATIENCE, || {
-        match fixture.left() {
+    wait_until(
+        "the pre-restore data is removed",
+        PATIENCE,
+        || match fixture.left() {
             left if left.is_empty() => Ok(()),
             left => Err(format!("{left:?}")),
-        }
-    })?;
+        },
+    )?;
     fixture.wait_for(&["fast"], "1500")?;
     fixture.cluster.finish()
 }
@@ -216,7 +215,8 @@ fn a_backup_of_pgbackrest_has_them_as_well() -> Result<()> {
     fixture.create("fast")?;
     fixture.cluster.ctl(&["backup", "create"])?;
     // pgBackRest reports the end of a backup in whole seconds.
-    fixture.run("SELECT pg_sleep_until(date_trunc('second', now()) + interval '1 second')::text")?;
+    fixture
+        .run("SELECT pg_sleep_until(date_trunc('second', now()) + interval '1 second')::text")?;
     fixture.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
     let time = fixture.run(NOW)?.concat();
     fixture.run("DELETE FROM in_fast WHERE i > 10")?;
@@ -225,7 +225,8 @@ fn a_backup_of_pgbackrest_has_them_as_well() -> Result<()> {
     let found = copy.sql("SELECT count(*) FROM in_fast")?;
     ensure!(found == ["1500"], "{found:?}");
     copy.remove()?;
-    fixture.cluster
+    fixture
+        .cluster
         .ctl(&["restore", "--yes", "--to", &time, "--timeout", LONG])?;
     fixture.cluster.wait_healthy(PATIENCE * 2)?;
     fixture.wait_for(&["fast"], "1500")?;
@@ -278,7 +279,10 @@ fn restore_a_snapshot(fixture: &Room) -> Result<()> {
     let mapping = format!("{original}={}", fast.display());
     let words = [&words[..], &["--tablespace-mapping", &mapping]].concat();
     let output = run(cluster, &cluster.backup_program(), &words)?;
-    ensure!(output.contains("all files match the backup manifest"), "{output}");
+    ensure!(
+        output.contains("all files match the backup manifest"),
+        "{output}"
+    );
     let found = std::fs::read_dir(&fast)?.count();
     ensure!(found == 1, "{found} entries in {}", fast.display());
     Ok(())
@@ -289,13 +293,17 @@ fn members_and_clusters_are_made_of_incremental_backups_with_their_tablespaces()
     let wanted = Wanted::new("spaces-copied").major(17).repository();
     let methods = "clone_methods = [\"repository\", \"basebackup\"]\n";
     let mut fixture = Room::new(wanted, methods)?;
-    fixture.cluster
+    fixture
+        .cluster
         .ctl(&["settings", "set", "incrementals=2", "--yes"])?;
     fixture.create("fast")?;
     fixture.back_up_a_new_one()?;
     fixture.run("INSERT INTO in_fast SELECT generate_series(1001, 1500)")?;
     let output = fixture.cluster.ctl(&["backup", "create", "-o", "json"])?;
-    ensure!(output.contains("since "), "it is no incremental one: {output}");
+    ensure!(
+        output.contains("since "),
+        "it is no incremental one: {output}"
+    );
     fixture.run("INSERT INTO in_fast VALUES (0)")?;
     fixture.cluster.wait_archived()?;
 

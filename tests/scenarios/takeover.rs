@@ -202,7 +202,10 @@ fn what_cannot_be_taken_over_is_refused_all_at_once_with_the_cures() -> Result<(
         ensure!(output.contains(word), "nothing about {word:?}: {output}");
     }
     let (is_done, output) = member.run_daemon(&["--take-over", "--yes"])?;
-    ensure!(!is_done && output.contains("cannot take over the server"), "{output}");
+    ensure!(
+        !is_done && output.contains("cannot take over the server"),
+        "{output}"
+    );
     ensure!(
         member.postmaster_pid()? == old.pid,
         "the server was restarted"
@@ -246,9 +249,11 @@ fn a_running_server_is_taken_over_with_one_measured_restart() -> Result<()> {
     for other in &mut cluster.members[1..] {
         other.start()?;
     }
-    wait_until("the writers are writing", PATIENCE, || match writers.count() {
-        rows if rows >= 100 => Ok(()),
-        rows => Err(format!("{rows} rows")),
+    wait_until("the writers are writing", PATIENCE, || {
+        match writers.count() {
+            rows if rows >= 100 => Ok(()),
+            rows => Err(format!("{rows} rows")),
+        }
     })?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
     let primary = cluster.wait_healthy(LONG)?;

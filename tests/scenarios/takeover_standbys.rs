@@ -177,7 +177,10 @@ fn an_old_pair_with_a_tablespace_is_taken_over_beside_a_witness() -> Result<()> 
     let mapping = ["-T".to_owned(), format!("{of_primary}={of_standby}")];
     standby_of(&cluster, 0, 1, &mapping)?;
     let (_, output) = cluster.members[1].run_daemon(&["--take-over", "--dry-run"])?;
-    ensure!(output.contains(&format!("fast at {of_standby}")), "{output}");
+    ensure!(
+        output.contains(&format!("fast at {of_standby}")),
+        "{output}"
+    );
     cluster.members[2].start()?;
     cluster.members[1].start_with(&["--take-over", "--yes"])?;
     cluster.members[0].start_with(&["--take-over", "--yes"])?;
@@ -348,7 +351,11 @@ fn a_standby_that_was_run_out_of_recovery_is_refused_because_it_cannot_stream() 
             .and_then(|()| member.wait_for_end(Duration::from_secs(10)));
         let output = fs::read_to_string(member.log()).unwrap_or_default();
         match ended {
-            Ok(code) if code != 0 && output.contains("the standby is not streaming, so its WAL") => Ok(()),
+            Ok(code)
+                if code != 0 && output.contains("the standby is not streaming, so its WAL") =>
+            {
+                Ok(())
+            }
             Ok(_) => Err(output),
             Err(_) => Err(format!("{:?}", member.terminate_daemon())),
         }

@@ -37,7 +37,12 @@ fn main() -> Result<ExitCode> {
         Ok(counts) => println!(
             "accepted: {}, rejected: {}, outcome unknown: {}, rolling restarts: {}, \
              reverted: {}, rows acknowledged: {}, missing: 0",
-            counts.taken, counts.refused, counts.unknown, counts.rolls, counts.taken_back, counts.rows
+            counts.taken,
+            counts.refused,
+            counts.unknown,
+            counts.rolls,
+            counts.taken_back,
+            counts.rows
         ),
         Err(error) => println!("error: {error:#}"),
     }

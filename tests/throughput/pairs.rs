@@ -24,7 +24,10 @@ impl Run {
     /// Combines slices of equal length; latency is weighted by transactions.
     fn of(slices: &[Run]) -> Run {
         let total: f64 = slices.iter().map(|slice| slice.tps).sum();
-        let waited: f64 = slices.iter().map(|slice| slice.tps * slice.latency_ms).sum();
+        let waited: f64 = slices
+            .iter()
+            .map(|slice| slice.tps * slice.latency_ms)
+            .sum();
         Run {
             tps: total / slices.len() as f64,
             latency_ms: waited / total,

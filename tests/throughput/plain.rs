@@ -78,8 +78,10 @@ impl Plain {
 
     fn make_primary(&self, ours: &Cluster, primary: usize) -> Result<()> {
         let query = |sql: &str| Ok::<_, anyhow::Error>(ours.sql(primary, sql)?.concat());
-        let segment = query("SELECT setting::bigint / 1048576 || '' FROM pg_settings \
-                           WHERE name = 'wal_segment_size'")?;
+        let segment = query(
+            "SELECT setting::bigint / 1048576 || '' FROM pg_settings \
+                           WHERE name = 'wal_segment_size'",
+        )?;
         let locale = query("SELECT datcollate FROM pg_database WHERE datname = 'postgres'")?;
         let mut options = vec![
             "--username=postgres".to_owned(),
@@ -190,7 +192,9 @@ fn names_count(hosts: &Cluster) -> String {
 /// Changes the owner of the files that root wrote to `postgres`.
 fn own(member: &Member) -> Result<()> {
     let mut chown = std::process::Command::new("chown");
-    chown.args(["-R", "postgres:postgres"]).arg(member.data_dir());
+    chown
+        .args(["-R", "postgres:postgres"])
+        .arg(member.data_dir());
     Host::run(chown).map(drop)
 }
 

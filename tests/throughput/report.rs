@@ -71,7 +71,9 @@ fn line(campaign: &Campaign) -> String {
 }
 
 fn whole(estimate: Option<Estimate>) -> String {
-    estimate.map_or("–".to_owned(), |estimate| format!("{:.0}", estimate.median))
+    estimate.map_or("–".to_owned(), |estimate| {
+        format!("{:.0}", estimate.median)
+    })
 }
 
 fn ratio(estimate: Option<Estimate>) -> String {

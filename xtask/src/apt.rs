@@ -49,7 +49,8 @@ pub fn install(packages: &[&str]) -> Result<()> {
 
 fn write_no_ops() -> Result<PathBuf> {
     let folder = std::path::absolute(target_folder().join("apt-path"))?;
-    fs::create_dir_all(&folder).with_context(|| format!("could not create {}", folder.display()))?;
+    fs::create_dir_all(&folder)
+        .with_context(|| format!("could not create {}", folder.display()))?;
     for name in SUPPRESSED {
         let script = folder.join(name);
         fs::write(&script, "#!/bin/sh\nexit 0\n")

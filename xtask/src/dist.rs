@@ -33,9 +33,7 @@ const FOLDERS: &[&str] = &["config", "docs"];
 pub fn make(allow_changes: bool) -> Result<()> {
     let changes = git(&["status", "--porcelain"])?;
     if !changes.is_empty() && !allow_changes {
-        bail!(
-            "the tree has uncommitted changes (use --allow-changes to include them):\n{changes}"
-        );
+        bail!("the tree has uncommitted changes (use --allow-changes to include them):\n{changes}");
     }
     let commit = git(&["rev-parse", "HEAD"])?;
     let time = commit_time()?;
@@ -44,7 +42,8 @@ pub fn make(allow_changes: bool) -> Result<()> {
     let folder = target_folder().join("dist");
     let stage = folder.join(&name);
     if stage.exists() {
-        fs::remove_dir_all(&stage).with_context(|| format!("could not remove {}", stage.display()))?;
+        fs::remove_dir_all(&stage)
+            .with_context(|| format!("could not remove {}", stage.display()))?;
     }
     fill(&stage, &programs)?;
     let mark = if changes.is_empty() {
@@ -123,7 +122,8 @@ fn fill(stage: &Path, programs: &Path) -> Result<()> {
 /// Lists the files under a directory recursively, in sorted order.
 fn files_below(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    let entries = fs::read_dir(folder).with_context(|| format!("could not list {}", folder.display()))?;
+    let entries =
+        fs::read_dir(folder).with_context(|| format!("could not list {}", folder.display()))?;
     for entry in entries {
         let path = entry?.path();
         if path.is_dir() {
@@ -138,7 +138,8 @@ fn files_below(folder: &Path) -> Result<Vec<PathBuf>> {
 
 fn copy(from: &Path, to: &Path, mode: u32) -> Result<()> {
     if let Some(folder) = to.parent() {
-        fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .with_context(|| format!("could not create {}", folder.display()))?;
     }
     fs::copy(from, to).with_context(|| format!("could not copy {}", from.display()))?;
     fs::set_permissions(to, fs::Permissions::from_mode(mode))

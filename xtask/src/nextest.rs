@@ -92,7 +92,8 @@ pub fn run(mut command: Command, profile: &str) -> Result<Counts> {
     // nextest's store does not follow CARGO_TARGET_DIR.
     let report = repository().join(format!("target/nextest/{profile}/junit.xml"));
     if report.exists() {
-        fs::remove_file(&report).with_context(|| format!("could not remove {}", report.display()))?;
+        fs::remove_file(&report)
+            .with_context(|| format!("could not remove {}", report.display()))?;
     }
     // A failed scenario reports what it observed; a backtrace of the harness adds nothing.
     command

@@ -41,7 +41,8 @@ pub fn binaries() -> Result<PathBuf> {
     take_out(RELEASE, &work)?;
     seed(&work.join("build"));
     compile(&work)?;
-    fs::create_dir_all(&programs).with_context(|| format!("could not create {}", programs.display()))?;
+    fs::create_dir_all(&programs)
+        .with_context(|| format!("could not create {}", programs.display()))?;
     for name in PROGRAMS {
         let built = work.join("build/debug").join(name);
         fs::rename(&built, programs.join(name))
@@ -60,9 +61,11 @@ fn git(arguments: &[&str]) -> Command {
 fn take_out(commit: &str, folder: &Path) -> Result<()> {
     let (source, archive) = (folder.join("source"), folder.join("source.tar"));
     if source.exists() {
-        fs::remove_dir_all(&source).with_context(|| format!("could not remove {}", source.display()))?;
+        fs::remove_dir_all(&source)
+            .with_context(|| format!("could not remove {}", source.display()))?;
     }
-    fs::create_dir_all(&source).with_context(|| format!("could not create {}", source.display()))?;
+    fs::create_dir_all(&source)
+        .with_context(|| format!("could not create {}", source.display()))?;
     let mut pack = git(&["archive", "--format=tar", "--output"]);
     pack.arg(&archive).arg(commit);
     run(pack)?;

@@ -88,7 +88,8 @@ fn room_in_memory() -> Option<&'static str> {
 
 fn target_triple() -> String {
     let version = Command::new("rustc").arg("-vV").output();
-    version.ok()
+    version
+        .ok()
         .and_then(|output| {
             String::from_utf8_lossy(&output.stdout)
                 .lines()

@@ -154,10 +154,12 @@ fn fetch_patroni() -> Result<()> {
     let folder = majors::store()?.join("patroni");
     // Use the system Python, because user postgres may be unable to access another.
     fetch_python("/usr/bin/python3", &folder, &PATRONI)?;
-    fs::create_dir_all(target_folder().join("postgres")).context("could not create the directory for the Patroni symlink")?;
+    fs::create_dir_all(target_folder().join("postgres"))
+        .context("could not create the directory for the Patroni symlink")?;
     match folder.canonicalize()? == link.canonicalize().unwrap_or_default() {
         true => Ok(()),
-        false => std::os::unix::fs::symlink(&folder, &link).context("could not create the Patroni symlink"),
+        false => std::os::unix::fs::symlink(&folder, &link)
+            .context("could not create the Patroni symlink"),
     }
 }
 
@@ -166,7 +168,9 @@ fn fetch_python(python: &str, folder: &Path, packages: &[&str]) -> Result<()> {
     install(&[Need::Python])?;
     let mut make = Command::new(python);
     make.args(["-m", "venv", "--clear"]).arg(folder);
-    run(make).context("could not create a Python virtual environment (on Debian, install python3-venv)")?;
+    run(make).context(
+        "could not create a Python virtual environment (on Debian, install python3-venv)",
+    )?;
     let mut install = Command::new(folder.join("bin/python"));
     install
         .args(["-m", "pip", "install", "--quiet"])

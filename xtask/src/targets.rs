@@ -13,8 +13,8 @@ pub fn of(package: &str) -> Result<Vec<String>> {
     let output = cargo(&["metadata", "--no-deps", "--format-version", "1"])
         .output()
         .context("could not start cargo")?;
-    let metadata: Value =
-        serde_json::from_slice(&output.stdout).context("could not parse the output of `cargo metadata`")?;
+    let metadata: Value = serde_json::from_slice(&output.stdout)
+        .context("could not parse the output of `cargo metadata`")?;
     let packages = metadata["packages"].as_array().into_iter().flatten();
     let mut found = packages.filter(|entry| entry["name"] == package);
     let Some(found) = found.next() else {

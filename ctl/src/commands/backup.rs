@@ -44,11 +44,18 @@ async fn create(context: &Context, args: &CreateBackup) -> Result<(), Stop> {
     let mut response = ask(context, member, message.clone()).await?;
     if let Err(refused) = &response
         && args.member.is_none()
-        && let Some(Ok(only)) = refused.metadata().get(ONLY_MEMBER).map(|value| value.to_str())
+        && let Some(Ok(only)) = refused
+            .metadata()
+            .get(ONLY_MEMBER)
+            .map(|value| value.to_str())
         && only != member.name
     {
         let member = choose(&status, Some(only))?;
-        eprintln!("{}; taking the backup on {} instead …", refused.message(), member.name);
+        eprintln!(
+            "{}; taking the backup on {} instead …",
+            refused.message(),
+            member.name
+        );
         response = ask(context, member, message).await?;
     }
     let backup = response.map_err(|status| Stop::from_status(&status))?;
@@ -98,7 +105,12 @@ async fn ask(
 fn choose<'a>(status: &'a StatusView, wanted: Option<&str>) -> Result<&'a MemberView, Stop> {
     if let Some(name) = wanted {
         let found = status.members.iter().find(|member| member.name == name);
-        return found.ok_or_else(|| Stop::new(Kind::Usage, format!("{name} is not a member of the cluster")));
+        return found.ok_or_else(|| {
+            Stop::new(
+                Kind::Usage,
+                format!("{name} is not a member of the cluster"),
+            )
+        });
     }
     let is_corrupt = |member: &MemberView| {
         status.checks.iter().any(|check| {

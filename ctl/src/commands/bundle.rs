@@ -47,7 +47,10 @@ pub async fn run(context: &Context, args: &Bundle) -> Result<(), Stop> {
         check_name(path)?;
     }
     let collection = collect(context).await?;
-    let path = args.file.clone().unwrap_or_else(|| default_name(&collection));
+    let path = args
+        .file
+        .clone()
+        .unwrap_or_else(|| default_name(&collection));
     check_name(&path)?;
     let secret = context.client.token();
     write(&path, &collection, secret).map_err(|error| {
@@ -71,10 +74,7 @@ fn check_name(path: &Path) -> Result<(), Stop> {
     let has_extension = path.to_string_lossy().ends_with(".tar.zst");
     let text = match (has_extension, path.exists()) {
         (true, false) => return Ok(()),
-        (false, _) => format!(
-            "{}: the file name must end in .tar.zst",
-            path.display()
-        ),
+        (false, _) => format!("{}: the file name must end in .tar.zst", path.display()),
         (true, true) => format!("{} already exists", path.display()),
     };
     Err(Stop::new(Kind::Usage, text))
@@ -117,8 +117,12 @@ async fn collect(context: &Context) -> Result<Collection, Stop> {
         };
         for member in &status.members {
             named.insert(member.name.clone());
-            let peer = member.addresses.as_ref().map(|addresses| addresses.peer.clone());
-            endpoints.extend(peer.filter(|address| !address.is_empty() && !endpoints.contains(address)));
+            let peer = member
+                .addresses
+                .as_ref()
+                .map(|addresses| addresses.peer.clone());
+            endpoints
+                .extend(peer.filter(|address| !address.is_empty() && !endpoints.contains(address)));
         }
         if collection.members.insert(status.answered_by.clone()) {
             collection.cluster.clone_from(&status.cluster);
@@ -130,12 +134,16 @@ async fn collect(context: &Context) -> Result<Collection, Stop> {
         return Err(Stop::new(Kind::Unreachable, text));
     }
     let missing = named.difference(&collection.members);
-    let mut problems: Vec<String> = missing.map(|name| format!("{name} did not respond")).collect();
+    let mut problems: Vec<String> = missing
+        .map(|name| format!("{name} did not respond"))
+        .collect();
     problems.extend(unreached);
     problems.append(&mut collection.problems);
     collection.problems = problems;
     let readme_text = about(&collection);
-    collection.files.insert(0, ("README.txt".to_owned(), readme_text));
+    collection
+        .files
+        .insert(0, ("README.txt".to_owned(), readme_text));
     Ok(collection)
 }
 
@@ -174,7 +182,9 @@ async fn of_member(
             collected.files
         }
         Err(error) => {
-            problems.push(format!("could not collect configuration, log and control data: {error}"));
+            problems.push(format!(
+                "could not collect configuration, log and control data: {error}"
+            ));
             texts
         }
     };
@@ -194,7 +204,13 @@ async fn of_member(
 /// Returns the files that need no admin token, and an error for each one that is missing.
 async fn told(admin: &mut Admin, status: &v1::Status) -> (Vec<v1::CollectedFile>, Vec<String>) {
     let history = ask(admin.get_history(v1::GetHistoryRequest { limit: 0 })).await;
-    let history = history.map(|reply| reply.entries.iter().map(HistoryView::from).collect::<Vec<_>>());
+    let history = history.map(|reply| {
+        reply
+            .entries
+            .iter()
+            .map(HistoryView::from)
+            .collect::<Vec<_>>()
+    });
     let settings = ask(admin.get_settings(v1::GetSettingsRequest {})).await;
     let settings = settings.map(|reply| SettingsView::from(&reply));
     let all = [
@@ -251,7 +267,12 @@ fn about(collection: &Collection) -> String {
         collection.cluster,
         moment(now_unix_ms()),
         env!("CARGO_PKG_VERSION"),
-        collection.members.iter().cloned().collect::<Vec<_>>().join(", ")
+        collection
+            .members
+            .iter()
+            .cloned()
+            .collect::<Vec<_>>()
+            .join(", ")
     );
     match collection.problems.as_slice() {
         [] => text.push_str("Nothing is missing.\n"),
@@ -281,7 +302,9 @@ fn write(path: &Path, collection: &Collection, secret: Option<&str>) -> std::io:
         .open(path)?;
     let mut archive = tar::Builder::new(zstd::Encoder::new(file, 0)?);
     let seconds = now_unix_ms() / 1000;
-    let root = path.file_name().map(|name| name.to_string_lossy().into_owned());
+    let root = path
+        .file_name()
+        .map(|name| name.to_string_lossy().into_owned());
     let root = root.unwrap_or_default().replace(".tar.zst", "");
     for (name, text) in &collection.files {
         let text = match secret.filter(|secret| secret.len() >= 4) {

@@ -88,7 +88,12 @@ pub fn restorable(audit: &AuditView, now: u64) -> (bool, String) {
                 audit.missing_names.join(", ")
             ));
         }
-        parts.extend(audit.problems.iter().map(|problem| format!("ERROR: {problem}")));
+        parts.extend(
+            audit
+                .problems
+                .iter()
+                .map(|problem| format!("ERROR: {problem}")),
+        );
         parts.push(format!(
             "{} segments checked {} ago by {}",
             audit.segments,
@@ -123,11 +128,15 @@ pub fn schedules(status: &StatusView) -> Vec<(&'static str, &BackupsView)> {
 pub fn sentence(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
     let named = |verdict: &str| -> Vec<&ObjectiveView> {
         let all = objectives.iter();
-        all.filter(|objective| objective.verdict == verdict).collect()
+        all.filter(|objective| objective.verdict == verdict)
+            .collect()
     };
     let (met, breached, unknown) = (named("ok"), named("breached"), named("not measured"));
     let names = |all: &[&ObjectiveView]| -> String {
-        let names: Vec<&str> = all.iter().map(|objective| objective.name.as_str()).collect();
+        let names: Vec<&str> = all
+            .iter()
+            .map(|objective| objective.name.as_str())
+            .collect();
         names.join(", ")
     };
     if met.is_empty() && breached.is_empty() && unknown.is_empty() {
@@ -151,7 +160,10 @@ pub fn sentence(objectives: &[ObjectiveView], now: u64) -> (bool, String) {
         });
     }
     for objective in &unknown {
-        parts.push(format!("not measured: {}, {}", objective.name, objective.of));
+        parts.push(format!(
+            "not measured: {}, {}",
+            objective.name, objective.of
+        ));
     }
     (breached.is_empty(), parts.join("; "))
 }

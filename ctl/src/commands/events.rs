@@ -58,7 +58,10 @@ pub async fn run(context: &Context, args: Events) -> Result<(), Stop> {
             },
             Err(error) => error,
         };
-        eprintln!("clusterctl: {}; reconnecting to resume after the last event", error.text);
+        eprintln!(
+            "clusterctl: {}; reconnecting to resume after the last event",
+            error.text
+        );
         tokio::time::sleep(PAUSE).await;
         connection = reader.any().await;
     }
@@ -71,7 +74,10 @@ fn cells(event: &EventView) -> Vec<String> {
         event.epoch.to_string(),
         event.what.clone(),
         event.member.clone().unwrap_or_default(),
-        event.timeline.map(|timeline| timeline.to_string()).unwrap_or_default(),
+        event
+            .timeline
+            .map(|timeline| timeline.to_string())
+            .unwrap_or_default(),
         event.lsn.clone().unwrap_or_default(),
         event.reason.clone(),
         event.who.clone(),
@@ -94,7 +100,8 @@ impl Reader<'_> {
         let mut events = Vec::new();
         loop {
             let next = tokio::time::timeout(BEGIN_LIMIT, stream.message()).await;
-            let next = next.map_err(|_| Stop::new(Kind::TimedOut, "the member stopped responding"))?;
+            let next =
+                next.map_err(|_| Stop::new(Kind::TimedOut, "the member stopped responding"))?;
             match next.map_err(|status| Stop::from_status(&status))? {
                 Some(reply) => events.extend(self.take(reply)),
                 None => break,
@@ -192,7 +199,10 @@ impl Reader<'_> {
                 Err(error) => failures.push(error.text),
             }
         }
-        let text = format!("could not stream events from any member ({})", failures.join("; "));
+        let text = format!(
+            "could not stream events from any member ({})",
+            failures.join("; ")
+        );
         Err(Stop::new(Kind::Unreachable, text))
     }
 

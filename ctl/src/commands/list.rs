@@ -229,7 +229,10 @@ fn footer(status: &StatusView, paint: Paint) -> String {
         );
         lines.push_str(&format!("{}\n", paint.warn(&text)));
     }
-    let switchover = status.schedules.iter().find(|schedule| schedule.member.is_none());
+    let switchover = status
+        .schedules
+        .iter()
+        .find(|schedule| schedule.member.is_none());
     if let Some(schedule) = switchover {
         lines.push_str(&format!(" Switchover scheduled at: {}\n", schedule.due));
         for (label, name) in [("from", &schedule.from), ("to", &schedule.to)] {

@@ -72,9 +72,10 @@ async fn wait_until_spared(context: &Context, args: &MaintenanceOn) -> Result<()
             Err(_) => "no member responded".to_owned(),
         };
         if Instant::now() + PAUSE >= deadline {
-            let text =
-                format!("maintenance has started, but the member is not safe to stop yet: {reason}; see \
-                 `clusterctl status`");
+            let text = format!(
+                "maintenance has started, but the member is not safe to stop yet: {reason}; see \
+                 `clusterctl status`"
+            );
             return Err(Stop::new(Kind::TimedOut, text));
         }
         tokio::time::sleep(PAUSE).await;
@@ -83,10 +84,18 @@ async fn wait_until_spared(context: &Context, args: &MaintenanceOn) -> Result<()
 
 /// Returns why the member is not safe to stop yet, if there is a reason.
 fn needed(status: &StatusView, member: &str) -> Option<String> {
-    if !status.maintenance.iter().any(|entry| entry.member == member) {
-        return Some(format!("{} has not applied the change yet", status.answered_by));
+    if !status
+        .maintenance
+        .iter()
+        .any(|entry| entry.member == member)
+    {
+        return Some(format!(
+            "{} has not applied the change yet",
+            status.answered_by
+        ));
     }
-    let includes_member = |quorum: &&crate::view::RuleView| quorum.members.iter().any(|name| name == member);
+    let includes_member =
+        |quorum: &&crate::view::RuleView| quorum.members.iter().any(|name| name == member);
     let sync_quorum = status.rules.iter().find(includes_member)?;
     Some(format!(
         "{member} may still acknowledge commits (sync quorum {})",

@@ -143,7 +143,9 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
         Command::Explain(args) => {
             let member = args.member.unwrap_or_default();
             context
-                .show(args.watch, async |context| explain::report(context, &member).await)
+                .show(args.watch, async |context| {
+                    explain::report(context, &member).await
+                })
                 .await
         }
         Command::Events(args) => events::run(&context, args).await,
@@ -185,7 +187,11 @@ pub async fn run(arguments: Arguments) -> Result<(), Stop> {
             DrCommand::Status(watch) => {
                 context
                     .show(watch, async |context| {
-                        Ok(dr::report(&context.status().await?, now_unix_ms(), context.paint))
+                        Ok(dr::report(
+                            &context.status().await?,
+                            now_unix_ms(),
+                            context.paint,
+                        ))
                     })
                     .await
             }

@@ -47,7 +47,11 @@ pub async fn leading_to(context: &Context, role: DsnRole) -> Result<v1::Dsn, Sto
 /// Writing to stdout fails.
 pub async fn version(context: &Context) -> Result<(), Stop> {
     let own_version = env!("CARGO_PKG_VERSION");
-    let mut cells = vec![vec!["clusterctl".to_owned(), own_version.to_owned(), String::new()]];
+    let mut cells = vec![vec![
+        "clusterctl".to_owned(),
+        own_version.to_owned(),
+        String::new(),
+    ]];
     match context.status().await {
         Ok(status) => cells.extend(status.members.iter().map(|member| {
             let server = member

@@ -26,10 +26,16 @@ pub fn report(status: &StatusView, paint: Paint) -> Report {
         .iter()
         .map(|member| (member, doubt(status, member)))
         .collect();
-    let cells: Vec<Vec<String>> = results.iter().map(|(number, problem)| cells(number, problem)).collect();
+    let cells: Vec<Vec<String>> = results
+        .iter()
+        .map(|(number, problem)| cells(number, problem))
+        .collect();
     let mut rows = vec![COLUMNS.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
-    let consistent = results.iter().filter(|(_, problem)| problem.is_none()).count();
+    let consistent = results
+        .iter()
+        .filter(|(_, problem)| problem.is_none())
+        .count();
     let title = match status.cluster.as_str() {
         "" => "Cluster: not formed yet".to_owned(),
         name => format!("Cluster: {name} ({})", status.cluster_id),

@@ -126,11 +126,7 @@ pub async fn flush(context: &Context, args: &Flush) -> Result<(), Stop> {
 
 fn flushed_report(cancelled: &v1::Schedule, dry_run: bool) -> Report {
     let view = ScheduleView::from(cancelled);
-    let verb = if dry_run {
-        "Would cancel"
-    } else {
-        "Cancelled"
-    };
+    let verb = if dry_run { "Would cancel" } else { "Cancelled" };
     let mut data = serde_json::to_value(&view).unwrap_or_default();
     data["dry_run"] = dry_run.into();
     let columns = ["id", "what", "due"].map(str::to_owned).to_vec();
@@ -145,7 +141,8 @@ fn flushed_report(cancelled: &v1::Schedule, dry_run: bool) -> Report {
 fn named(words: &[String]) -> Result<Vec<What>, Stop> {
     let usage_error = |reason: &str| Err(Stop::new(Kind::Usage, format!("flush: {reason}")));
     let is_operation = |word: &String| word == "switchover" || word == "restart";
-    let (what, members): (Vec<&String>, Vec<&String>) = words.iter().partition(|word| is_operation(word));
+    let (what, members): (Vec<&String>, Vec<&String>) =
+        words.iter().partition(|word| is_operation(word));
     match (what.as_slice(), members.as_slice()) {
         ([what], []) if *what == "switchover" => Ok(vec![What::Switchover(true)]),
         ([what], [_, ..]) if *what == "switchover" => {

@@ -63,7 +63,9 @@ async fn place_of(context: &Context, name: &str) -> Result<String, Stop> {
         Some(address) => Ok(format!("host={} port={}", address.host(), address.port())),
         None => Err(Stop::new(
             Kind::Refused,
-            format!("member `{name}` does not exist or does not run PostgreSQL (see `clusterctl list`)"),
+            format!(
+                "member `{name}` does not exist or does not run PostgreSQL (see `clusterctl list`)"
+            ),
         )),
     }
 }

@@ -14,7 +14,8 @@ use crate::time::{bytes, length};
 use crate::view::StatusView;
 
 /// Side effects of every restart of the primary, shown before the prompt.
-const START_COSTS: &str = "Restarting the primary ends open sessions, empties UNLOGGED tables and starts a new timeline.";
+const START_COSTS: &str =
+    "Restarting the primary ends open sessions, empties UNLOGGED tables and starts a new timeline.";
 
 impl Context {
     /// Shows the member list and prompts for confirmation, unless `--yes` or `--dry-run` is given.
@@ -83,7 +84,13 @@ pub async fn switchover(context: &Context, args: &Switchover) -> Result<(), Stop
     });
     let description = format!("switchover to {to}");
     context
-        .ask(kind, description, args.from.as_ref(), &args.change, args.waiting)
+        .ask(
+            kind,
+            description,
+            args.from.as_ref(),
+            &args.change,
+            args.waiting,
+        )
         .await
 }
 
@@ -139,8 +146,10 @@ pub fn at_risk(status: &StatusView, to: &str) -> String {
         Some(blocked) => format!(" At risk: {}.", blocked.at_risk),
         None => String::new(),
     };
-    format!("{lag} {last_seen}{blocked} Transactions that the new primary has not received are LOST; the \
-     loss is recorded.")
+    format!(
+        "{lag} {last_seen}{blocked} Transactions that the new primary has not received are LOST; the \
+     loss is recorded."
+    )
 }
 
 /// Runs `restart`.
@@ -185,7 +194,9 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
             member: member.clone(),
         });
         let description = format!("restart of PostgreSQL on {member}");
-        context.ask(kind, description, None, &args.change, waiting).await?;
+        context
+            .ask(kind, description, None, &args.change, waiting)
+            .await?;
     }
     Ok(())
 }
@@ -193,16 +204,22 @@ pub async fn restart(context: &Context, args: &Restart) -> Result<(), Stop> {
 async fn restart_pending(context: &Context, args: &Restart) -> Result<(), Stop> {
     context
         .confirm("restart --pending", &args.change, |status| {
-            let pending = status.members.iter().filter(|member| member.pending_restart);
+            let pending = status
+                .members
+                .iter()
+                .filter(|member| member.pending_restart);
             let lines: Vec<String> = pending
                 .map(|member| format!("  {}: {}\n", member.name, member.pending_text()))
                 .collect();
             // A standby refuses to lower some parameters until the primary has done so.
             let is_primary = |name: &String| Some(name) == status.primary.as_ref();
-            let lowers_parameter = status
-                .members
-                .iter()
-                .any(|member| is_primary(&member.name) && member.pending_restart_reason.iter().any(|parameter| parameter.held));
+            let lowers_parameter = status.members.iter().any(|member| {
+                is_primary(&member.name)
+                    && member
+                        .pending_restart_reason
+                        .iter()
+                        .any(|parameter| parameter.held)
+            });
             let order = if lowers_parameter {
                 "The primary is restarted first, in place, because it must record the lower \
                  value before the standbys can use it"
@@ -219,7 +236,9 @@ async fn restart_pending(context: &Context, args: &Restart) -> Result<(), Stop> 
     let waiting = waiting_of(args);
     let kind = RequestKind::RestartPending(v1::Everybody {});
     let description = "rolling restart of members with a pending restart".to_owned();
-    context.ask(kind, description, None, &args.change, waiting).await
+    context
+        .ask(kind, description, None, &args.change, waiting)
+        .await
 }
 
 fn waiting_of(args: &Restart) -> Waiting {
@@ -239,7 +258,11 @@ pub async fn reload(context: &Context, args: &OnMembers) -> Result<(), Stop> {
         let status = context.status().await?;
         members = planned::or_everybody(&members, &status);
         if let Some(role) = &args.role {
-            let is_primary = |name: &String| status.member(name).is_some_and(|member| member.is_primary());
+            let is_primary = |name: &String| {
+                status
+                    .member(name)
+                    .is_some_and(|member| member.is_primary())
+            };
             members.retain(|name| is_primary(name) == (role == "primary"));
         }
     }

@@ -37,7 +37,9 @@ pub async fn run(context: &Context, args: &Restore) -> Result<(), Stop> {
         None => begin(context, args).await,
         Some(RestoreCommand::Status(watch)) => {
             context
-                .show(*watch, async |context| Ok(report(get(context).await?.as_ref())))
+                .show(*watch, async |context| {
+                    Ok(report(get(context).await?.as_ref()))
+                })
                 .await
         }
         Some(RestoreCommand::Confirm(change)) => {
@@ -100,8 +102,9 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), Stop> {
             RestoresClient::new(channel).begin(request).await
         })
         .await?;
-    let is_over =
-        |restore: &v1::Restore| restore.id == id && (args.no_wait || matches!(&*restore.stage, "open" | "failed"));
+    let is_over = |restore: &v1::Restore| {
+        restore.id == id && (args.no_wait || matches!(&*restore.stage, "open" | "failed"))
+    };
     // Even with --no-wait, the polled member may learn of the restore slightly later.
     let timeout = match args.no_wait {
         true => HEARD_LIMIT,
@@ -180,7 +183,9 @@ fn tell(plan: &v1::RestorePlan, status: &StatusView) -> String {
     );
     let verified = status.verifications.as_ref();
     let verified = verified.and_then(|job| job.newest_stored.as_ref()?.verification.as_ref());
-    if let Some((result, rto)) = verified.and_then(|verification| Some((verification, verification.rto_ms?))) {
+    if let Some((result, rto)) =
+        verified.and_then(|verification| Some((verification, verification.rto_ms?)))
+    {
         text.push_str(&format!(
             "  - the latest verification restored {} in {}\n",
             bytes(result.bytes),
@@ -294,7 +299,9 @@ async fn end(
         return context.write(&report(Some(&response)));
     }
     let ended = ["confirmed", "undone", "failed"];
-    let is_over = |restore: &v1::Restore| ended.contains(&restore.stage.as_str()) && restore.id == response.id;
+    let is_over = |restore: &v1::Restore| {
+        ended.contains(&restore.stage.as_str()) && restore.id == response.id
+    };
     match follow(context, END_LIMIT, is_over).await {
         // An undo before anything was changed ends in stage `failed`, which is the requested
         // outcome.
@@ -333,7 +340,9 @@ pub fn report(restore: Option<&v1::Restore>) -> Report {
     }
     if !restore.keep_aside.is_empty() {
         let names = restore.keep_aside.join(", ");
-        human.push_str(&format!("pre-restore data directories are kept on {names}\n"));
+        human.push_str(&format!(
+            "pre-restore data directories are kept on {names}\n"
+        ));
     }
     let columns = ["id", "target", "stage", "text"]
         .map(str::to_owned)

@@ -115,7 +115,13 @@ pub fn status(snapshot: &v1::Snapshot, paint: Paint) -> Report {
     let cells: Vec<Vec<String>> = snapshot
         .members
         .iter()
-        .map(|member| vec![member.name.clone(), member.status.clone(), member.why.clone()])
+        .map(|member| {
+            vec![
+                member.name.clone(),
+                member.status.clone(),
+                member.why.clone(),
+            ]
+        })
         .collect();
     let mut rows = vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()];
     rows.extend(cells.clone());
@@ -292,7 +298,10 @@ async fn download(context: &Context, uuid: &str) -> Result<(), Stop> {
         .map(|byte| format!("{byte:02x}"))
         .collect();
     if bytes != file.bytes || actual != file.sha256 {
-        let reason = format!("checksum mismatch: SHA-256 is {actual}, expected {}", file.sha256);
+        let reason = format!(
+            "checksum mismatch: SHA-256 is {actual}, expected {}",
+            file.sha256
+        );
         return Err(download_error(bytes, &reason));
     }
     eprintln!("Downloaded {bytes} bytes successfully");

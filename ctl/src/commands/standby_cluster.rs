@@ -56,7 +56,9 @@ pub async fn demote(context: &Context, args: &DemoteCluster) -> Result<(), Stop>
         }
     })
     .await?;
-    let leader = status.standby_leader().map_or("", |member| member.name.as_str());
+    let leader = status
+        .standby_leader()
+        .map_or("", |member| member.name.as_str());
     context.write(&Report::single("standby_leader", leader))
 }
 

@@ -109,7 +109,10 @@ pub fn unmet(status: &StatusView, wanted: &Wait) -> Vec<String> {
             missing.push("a Raft leader".to_owned());
         }
         for member in status.members.iter().filter(|member| member.busy.is_some()) {
-            missing.push(format!("the operation in progress on {} to finish", member.name));
+            missing.push(format!(
+                "the operation in progress on {} to finish",
+                member.name
+            ));
         }
         if status.confirming.is_settling {
             missing.push("a stable set of synchronous standbys".to_owned());

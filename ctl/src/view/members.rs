@@ -64,7 +64,9 @@ impl MemberView {
     pub(super) fn new(member: &v1::MemberStatus, current_epoch: Option<&v1::Reign>) -> Self {
         let addresses = member.addresses.clone().unwrap_or_default();
         let own_epoch = current_epoch
-            .filter(|current_epoch| current_epoch.holder == member.name && member.role() == v1::Role::Primary)
+            .filter(|current_epoch| {
+                current_epoch.holder == member.name && member.role() == v1::Role::Primary
+            })
             .map(|current_epoch| current_epoch.epoch);
         Self {
             name: member.name.clone(),

@@ -23,8 +23,12 @@ pub struct ScheduleView {
 impl From<&v1::Schedule> for ScheduleView {
     fn from(schedule: &v1::Schedule) -> Self {
         let (switchover, restart) = match schedule.work.clone() {
-            Some(v1::schedule::Work::Switchover(details)) => (details, v1::ScheduledRestart::default()),
-            Some(v1::schedule::Work::Restart(details)) => (v1::ScheduledSwitchover::default(), details),
+            Some(v1::schedule::Work::Switchover(details)) => {
+                (details, v1::ScheduledRestart::default())
+            }
+            Some(v1::schedule::Work::Restart(details)) => {
+                (v1::ScheduledSwitchover::default(), details)
+            }
             None => Default::default(),
         };
         Self {

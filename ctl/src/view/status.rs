@@ -157,7 +157,9 @@ impl StatusView {
 
     /// Returns the member of a standby cluster that streams from the upstream cluster.
     pub fn standby_leader(&self) -> Option<&MemberView> {
-        self.members.iter().find(|member| member.is_standby_leader())
+        self.members
+            .iter()
+            .find(|member| member.is_standby_leader())
     }
 }
 

@@ -79,7 +79,9 @@ impl Ahead {
     /// Records the progress of recovery and starts a prefetch process if one is needed. `path`
     /// holds the requested segment.
     pub fn go_on(&self, archive: &Archive, name: &WalName, path: &Path) -> Result<()> {
-        let bytes = fs::metadata(path).context("could not stat the WAL segment")?.len();
+        let bytes = fs::metadata(path)
+            .context("could not stat the WAL segment")?
+            .len();
         let size = SegmentSize::new(bytes).context("invalid WAL segment size")?;
         fs::create_dir_all(&self.0).context("could not create the prefetch directory")?;
         let temporary = self.0.join(format!("{ASKED}.new"));
@@ -97,7 +99,9 @@ impl Ahead {
         command.arg(&self.0).stdin(Stdio::null());
         // Recovery must not wait for the child to close inherited pipes.
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        command.spawn().context("could not start the prefetch process")?;
+        command
+            .spawn()
+            .context("could not start the prefetch process")?;
         Ok(())
     }
 
@@ -189,7 +193,9 @@ fn depth(size: SegmentSize) -> u64 {
 /// The segment to fetch after `newest`, or `None` if that is more than `depth` ahead of recovery.
 fn next(requested: Segment, newest: Option<Segment>, depth: u64) -> Option<Segment> {
     let newest = newest.filter(|segment| segment.timeline == requested.timeline);
-    let number = newest.map_or(requested.number, |segment| segment.number.max(requested.number)) + 1;
+    let number = newest.map_or(requested.number, |segment| {
+        segment.number.max(requested.number)
+    }) + 1;
     let timeline = requested.timeline;
     (number <= requested.number + depth).then_some(Segment { timeline, number })
 }

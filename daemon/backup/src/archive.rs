@@ -101,7 +101,8 @@ impl Archive {
         }
         // After a key is lost, the same content may be archived again under another key.
         locked.retain(|(hash, _)| !read.contains(hash));
-        self.problems.extend(locked.into_iter().map(|(_, reason)| reason));
+        self.problems
+            .extend(locked.into_iter().map(|(_, reason)| reason));
         let lines = texts.first().and_then(|text| parse_history(text));
         match (texts.len(), lines) {
             (0, _) => {}
@@ -178,7 +179,10 @@ impl Archive {
     /// The distinct content hashes of a WAL file, taken from its object names.
     pub fn contents(&self, name: &WalName) -> BTreeSet<&str> {
         let objects = self.objects.get(name).map_or(&[][..], Vec::as_slice);
-        objects.iter().filter_map(|object| names::hash_of(object)).collect()
+        objects
+            .iter()
+            .filter_map(|object| names::hash_of(object))
+            .collect()
     }
 
     /// Reads the segment size from a segment at either end of the archive. Returns `None` if there

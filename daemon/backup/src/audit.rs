@@ -59,7 +59,8 @@ pub fn trace(archive: &Archive, query: Question) -> Continuity {
         let timeline = lineage::timeline_of(&path, size, number)?;
         WalName::parse(&size.name(Segment { timeline, number })).ok()
     };
-    let is_archived = |number| name_of(number).is_some_and(|name| archive.objects.contains_key(&name));
+    let is_archived =
+        |number| name_of(number).is_some_and(|name| archive.objects.contains_key(&name));
     let start = size.number(backup.needs_archive_from());
     let newest = archive.objects.keys().filter(|name| name.is_segment());
     let newest = newest
@@ -83,7 +84,9 @@ pub fn trace(archive: &Archive, query: Question) -> Continuity {
         ));
     }
     let last = match (until, newest) {
-        (Some(at), newest) if newest.is_none_or(|newest| newest < size.number(at)) && at > backup.end => {
+        (Some(at), newest)
+            if newest.is_none_or(|newest| newest < size.number(at)) && at > backup.end =>
+        {
             result.problems.push(format!(
                 "the target {at} is after the end of the archive ({})",
                 newest.map_or(backup.end, |newest| size.begin(newest + 1))

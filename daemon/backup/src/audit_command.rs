@@ -55,7 +55,8 @@ fn text(report: &Survey) -> String {
             report.backups
         ),
         _ if report.backups == 0 => "There is no backup.\n".to_owned(),
-        _ => "No backup has continuous WAL to the end of the archive: take a new backup.\n".to_owned(),
+        _ => "No backup has continuous WAL to the end of the archive: take a new backup.\n"
+            .to_owned(),
     };
     if report.missing > 0 {
         let more = match report.missing - report.names.len() {

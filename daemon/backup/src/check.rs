@@ -54,7 +54,10 @@ impl Check {
             Ok(found) => (Some(found), None),
             Err(error) => (None, Some(chain(&error))),
         };
-        self.tried.push(Tried { what: operation, problem });
+        self.tried.push(Tried {
+            what: operation,
+            problem,
+        });
         found
     }
 }
@@ -98,7 +101,9 @@ pub async fn check(repository: &Repository, run_id: &str) -> Result<Check, Error
     let listed = repository.list(&format!("{FOLDER}/{run_id}")).await;
     let listed = listed.and_then(|names| match names.contains(&small) {
         true => Ok(()),
-        false => Err(Error::Refused(format!("{small} is missing from the listing"))),
+        false => Err(Error::Refused(format!(
+            "{small} is missing from the listing"
+        ))),
     });
     check.note(LIST, listed);
     let mut deleted = Ok(());
@@ -110,8 +115,7 @@ pub async fn check(repository: &Repository, run_id: &str) -> Result<Check, Error
 }
 
 fn overwrites() -> Error {
-    let reason =
-        "the store overwrote an existing object; a repository requires conditional writes";
+    let reason = "the store overwrote an existing object; a repository requires conditional writes";
     Error::Refused(reason.to_owned())
 }
 

@@ -49,7 +49,10 @@ pub fn combine(binary: &Path, plan: &Plan) -> Result<(), Error> {
     }
     for (number, dir) in part_tablespaces(into, last, &plan.route.backup) {
         if let Some(destination) = plan.tablespaces.get(&number) {
-            command.arg(format!("--tablespace-mapping={}", mapping(&dir, destination)));
+            command.arg(format!(
+                "--tablespace-mapping={}",
+                mapping(&dir, destination)
+            ));
         }
     }
     command.args((0..=last).map(|number| part(into, number)));

@@ -64,7 +64,10 @@ pub fn become_it(flags: &Flags) -> Result<Infallible> {
              created after the backup, recovery will write to its original location"
         );
     }
-    let (program, arguments) = flags.command.split_first().context("no command was given")?;
+    let (program, arguments) = flags
+        .command
+        .split_first()
+        .context("no command was given")?;
     let error = Command::new(program).args(arguments).exec();
     Err(error).with_context(|| format!("could not run {}", Path::new(program).display()))
 }
@@ -80,7 +83,9 @@ pub struct Confinement {
 impl Confinement {
     /// A confined command for `program`. The caller adds the arguments.
     pub fn command(&self, program: &Path) -> Result<Command> {
-        let mut command = Command::new(std::env::current_exe().context("could not find the clusterd-backup binary")?);
+        let mut command = Command::new(
+            std::env::current_exe().context("could not find the clusterd-backup binary")?,
+        );
         command.arg("confined");
         command.args(self.is_strict.then_some("--strict"));
         command.args(self.is_offline.then_some("--offline"));

@@ -181,7 +181,10 @@ mod tests {
         assert_eq!(to.list("").await.expect("listed"), names);
         for name in names {
             let (source_names, existing) = (from.get(name).await, to.get(name).await);
-            assert!(source_names.expect("read") == existing.expect("read"), "{name}");
+            assert!(
+                source_names.expect("read") == existing.expect("read"),
+                "{name}"
+            );
         }
         assert_eq!(copy(&from, &to, 7).await.expect("again"), Copied::default());
         // Deletions are not mirrored.

@@ -175,7 +175,8 @@ async fn count(at: Lsn, sessions: &[(String, Client)]) -> Result<Counted> {
                 "SELECT count(*), coalesce(sum(hashtextextended(t::text, 0)::numeric), 0)::text FROM ONLY {name} t"
             );
             let counted = session.query_one(&sql, &[]).await;
-            let counted = counted.with_context(|| format!("could not count table {name} in database {database}"))?;
+            let counted = counted
+                .with_context(|| format!("could not count table {name} in database {database}"))?;
             let (rows, hash) = (counted.get(0), counted.get(1));
             tables.insert(format!("{database}: {name}"), Table { rows, hash });
         }

@@ -57,7 +57,9 @@ impl Credentials {
                 | toml::Value::Datetime(_)
                 | toml::Value::Array(_)
                 | toml::Value::Table(_) => {
-                    problems.push(format!("{name}: expected a string, an integer or a boolean"));
+                    problems.push(format!(
+                        "{name}: expected a string, an integer or a boolean"
+                    ));
                 }
             }
         }

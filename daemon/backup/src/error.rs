@@ -99,7 +99,9 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A name is not one that PostgreSQL archives or restores.
-    #[error("`{0}` is not the name of a WAL segment, a timeline history file or a backup history file")]
+    #[error(
+        "`{0}` is not the name of a WAL segment, a timeline history file or a backup history file"
+    )]
     BadName(String),
     /// Two servers archived different content under one name. The versions are never merged.
     #[error(

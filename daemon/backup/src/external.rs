@@ -107,7 +107,8 @@ fn restore(command: &str, timeline: TimelineId, name: &WalName, path: &str) -> R
     if file_timeline == timeline || !name.is_segment() {
         return Ok(true);
     }
-    let size = SegmentSize::new(fs::metadata(path)?.len()).context("the WAL segment is incomplete")?;
+    let size =
+        SegmentSize::new(fs::metadata(path)?.len()).context("the WAL segment is incomplete")?;
     let number = size.segment(name).context("invalid segment name")?.number;
     let file = format!("pg_wal/{}", timeline.history_file());
     let history = fs::read(&file).with_context(|| format!("could not read {file}"))?;

@@ -62,7 +62,9 @@ pub async fn fetch(flags: &Flags) -> Result<bool> {
         return Ok(fetch_for_standby(flags, &name, TimelineId(timeline)).await);
     }
     let ahead = (flags.ahead && name.is_segment()).then(|| Ahead::beside(&flags.path));
-    let was_prefetched = ahead.as_ref().is_some_and(|prefetched| prefetched.take(&name, &flags.path));
+    let was_prefetched = ahead
+        .as_ref()
+        .is_some_and(|prefetched| prefetched.take(&name, &flags.path));
     if !was_prefetched {
         // PostgreSQL reads ahead of its target. The first eight digits are the timeline.
         let is_after = |last: &String| {
@@ -108,7 +110,10 @@ async fn fetch_for_standby(flags: &Flags, name: &WalName, timeline: TimelineId) 
         Ok(Err(error)) => format!("{error:#}"),
         Err(_) => format!("timed out after {STANDBY_LIMIT:?}"),
     };
-    eprintln!("clusterd-backup: could not fetch {}: {reason}", name.as_str());
+    eprintln!(
+        "clusterd-backup: could not fetch {}: {reason}",
+        name.as_str()
+    );
     false
 }
 
@@ -116,7 +121,8 @@ async fn fetch_now(flags: &Flags, name: &WalName) -> Result<bool> {
     let archive = &flags.archive;
     let repository = archive.repository.open_unchecked(&archive.unlock)?;
     let timeline = flags.timeline.map(TimelineId);
-    let is_found = stream::fetch(&repository, archive.database, name, timeline, &flags.path).await?;
+    let is_found =
+        stream::fetch(&repository, archive.database, name, timeline, &flags.path).await?;
     if !is_found {
         // Recovery would take an absent repository for the end of the archive.
         identity::require_present(&repository).await?;

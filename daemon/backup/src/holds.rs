@@ -64,7 +64,8 @@ pub async fn pin(repository: &Repository, database: u64, pin: &Pin) -> Result<()
         Put::Stored => Ok(()),
         Put::WasThere => {
             let existing: Option<Pin> = get(repository, &name).await?;
-            let existing = existing.map_or_else(String::new, |pin| format!(" by {}: {}", pin.by, pin.why));
+            let existing =
+                existing.map_or_else(String::new, |pin| format!(" by {}: {}", pin.by, pin.why));
             Err(Error::Refused(format!(
                 "backup {} is already pinned{existing}",
                 pin.backup
@@ -127,7 +128,11 @@ pub async fn give_back(repository: &Repository, database: u64, id: &str) {
     }
 }
 
-async fn put<T: Serialize>(repository: &Repository, name: &str, document: &T) -> Result<Put, Error> {
+async fn put<T: Serialize>(
+    repository: &Repository,
+    name: &str,
+    document: &T,
+) -> Result<Put, Error> {
     let text = serde_json::to_vec_pretty(document).map_err(|error| bad(name)(error))?;
     repository.put_new(name, text.into()).await
 }

@@ -75,7 +75,10 @@ async fn check(args: Place, unlock: Unlock) -> anyhow::Result<()> {
 async fn add(args: Place, unlock: Unlock, recipient: Recipient) -> anyhow::Result<()> {
     let results = keys::add(&args.open(&unlock).await?, &recipient).await?;
     let failed = closed(results.iter().map(|(checked, _)| checked));
-    let added = results.iter().filter(|(_, put)| *put == Put::Stored).count();
+    let added = results
+        .iter()
+        .filter(|(_, put)| *put == Put::Stored)
+        .count();
     println!(
         "{recipient} can now decrypt {added} more data keys; it already had access to {}.",
         results.len() - added - failed

@@ -181,7 +181,13 @@ async fn database_of(repository: &Repository, named: Option<u64>) -> anyhow::Res
     match all.as_slice() {
         [one] => Ok(*one),
         [] => anyhow::bail!("repository {} is empty", repository.place()),
-        _ => anyhow::bail!("the repository contains several databases ({}): select one with --database", all.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")),
+        _ => anyhow::bail!(
+            "the repository contains several databases ({}): select one with --database",
+            all.iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
+        ),
     }
 }
 
@@ -226,7 +232,9 @@ struct TargetFlags {
 fn main() -> ExitCode {
     let flags = Flags::parse();
     let result = match flags.command {
-        Command::Push { socket, name, .. } => push_command::run(&socket, &name).map(|()| ExitCode::SUCCESS),
+        Command::Push { socket, name, .. } => {
+            push_command::run(&socket, &name).map(|()| ExitCode::SUCCESS)
+        }
         Command::Fetch(flags) => match run(fetch_command::fetch(&flags)) {
             Ok(true) => Ok(ExitCode::SUCCESS),
             Ok(false) => Ok(ExitCode::FAILURE),
@@ -241,7 +249,9 @@ fn main() -> ExitCode {
             Ok(never) => match never {},
             Err(error) => Err(error),
         },
-        Command::Init { repository, id } => run(init_command::run(&repository, id)).map(|()| ExitCode::SUCCESS),
+        Command::Init { repository, id } => {
+            run(init_command::run(&repository, id)).map(|()| ExitCode::SUCCESS)
+        }
         Command::List { repository, json } => {
             run(list_command::run(&repository, json)).map(|()| ExitCode::SUCCESS)
         }

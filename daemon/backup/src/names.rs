@@ -147,7 +147,8 @@ pub const CHECKED_ELSEWHERE: char = 'x';
 
 /// Whether a full hash matches the truncated one in an object name.
 pub fn agrees(full_hash: &str, in_name: &str) -> bool {
-    !in_name.is_empty() && (full_hash.starts_with(in_name) || in_name.starts_with(CHECKED_ELSEWHERE))
+    !in_name.is_empty()
+        && (full_hash.starts_with(in_name) || in_name.starts_with(CHECKED_ELSEWHERE))
 }
 
 /// The prefix of a database's archived WAL, with one directory per timeline.

@@ -173,7 +173,12 @@ fn of_one_database(
         1 => Ok(backups.clone()),
         _ => refused(format!(
             "the repository contains backups of several databases ({}): select \
-             one with --backup", databases.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+             one with --backup",
+            databases
+                .iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
         )),
     }
 }
@@ -338,7 +343,11 @@ mod tests {
         assert!(!into.exists());
         std::fs::create_dir(&into).expect("made");
         std::fs::write(into.join("PG_VERSION"), "15").expect("written");
-        assert!(reason(Target::Latest, None, &into).await.contains("not empty"));
+        assert!(
+            reason(Target::Latest, None, &into)
+                .await
+                .contains("not empty")
+        );
         let empty = tempfile::tempdir().expect("a directory");
         let nothing = Repository::open(&empty.path().display().to_string()).expect("opens");
         let refused = plan(

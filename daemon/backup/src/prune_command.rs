@@ -73,7 +73,9 @@ pub async fn prune(flags: &Flags) -> Result<()> {
         plans.push((database, inventory, plan, now));
     }
     let known = |id: &String| {
-        let mut backups = plans.iter().flat_map(|(_, inventory, _, _)| &inventory.backups);
+        let mut backups = plans
+            .iter()
+            .flat_map(|(_, inventory, _, _)| &inventory.backups);
         backups.any(|backup| backup.id == *id)
     };
     if let Some(id) = flags.pin.iter().find(|id| !known(id)) {
@@ -97,7 +99,10 @@ pub async fn prune(flags: &Flags) -> Result<()> {
 
 /// Delegates to pgBackRest, which tracks the dependencies of its own backups.
 async fn expire(flags: &Flags, stanza: &Stanza) -> Result<()> {
-    ensure!(flags.pin.is_empty(), "--pin is not supported with pgBackRest");
+    ensure!(
+        flags.pin.is_empty(),
+        "--pin is not supported with pgBackRest"
+    );
     let days = flags.keep_window.as_secs().div_ceil(24 * 3600);
     if !flags.yes {
         println!(
@@ -133,14 +138,15 @@ fn tell(database: u64, inventory: &Stock, plan: &Plan) {
         );
     }
     if !plan.keys.is_empty() {
-        println!(
-            "  delete  {} data keys of deleted backups",
-            plan.keys.len()
-        );
+        println!("  delete  {} data keys of deleted backups", plan.keys.len());
     }
     println!("  keep    {} WAL files", plan.wal_kept);
     for pin in &inventory.pins {
-        if !inventory.backups.iter().any(|backup| backup.id == pin.backup) {
+        if !inventory
+            .backups
+            .iter()
+            .any(|backup| backup.id == pin.backup)
+        {
             println!("  note    pinned backup {} does not exist", pin.backup);
         }
     }
@@ -148,5 +154,8 @@ fn tell(database: u64, inventory: &Stock, plan: &Plan) {
 
 async fn databases(repository: &Repository) -> Result<Vec<u64>> {
     let folders = repository.folders("").await?;
-    Ok(folders.iter().filter_map(|name| name.parse().ok()).collect())
+    Ok(folders
+        .iter()
+        .filter_map(|name| name.parse().ok())
+        .collect())
 }

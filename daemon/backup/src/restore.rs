@@ -29,7 +29,14 @@ pub async fn perform(repository: &Repository, plan: &Plan) -> Result<(), Error> 
     match &plan.combine {
         None if plan.route.backup.has_blocks() => {
             let (backup, tablespace_dirs) = (&plan.route.backup, &plan.tablespaces);
-            blocks::assemble(repository, &plan.builds_on, backup, &plan.into, tablespace_dirs).await?;
+            blocks::assemble(
+                repository,
+                &plan.builds_on,
+                backup,
+                &plan.into,
+                tablespace_dirs,
+            )
+            .await?;
             sync(&plan.into, tablespace_dirs).await?;
         }
         None => match repository.stanza() {
@@ -155,7 +162,10 @@ fn unpack_archive(content: &mut dyn Read, into: &Path) -> std::io::Result<()> {
             continue;
         }
         if !entry.unpack_in(into)? {
-            let reason = format!("archive entry {} points outside the destination", entry.path()?.display());
+            let reason = format!(
+                "archive entry {} points outside the destination",
+                entry.path()?.display()
+            );
             return Err(std::io::Error::other(reason));
         }
     }
@@ -170,7 +180,10 @@ pub(crate) fn within(into: &Path, name: &Path) -> std::io::Result<PathBuf> {
             Component::Normal(part) => path.push(part),
             Component::CurDir => {}
             _ => {
-                let reason = format!("archive entry {} points outside the destination", name.display());
+                let reason = format!(
+                    "archive entry {} points outside the destination",
+                    name.display()
+                );
                 return Err(std::io::Error::other(reason));
             }
         }

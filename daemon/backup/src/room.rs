@@ -10,7 +10,8 @@ pub(crate) fn missing<'a>(needs: impl IntoIterator<Item = (&'a Path, u64)>) -> V
     let mut volumes: BTreeMap<u64, (&Path, u64)> = BTreeMap::new();
     for (path, bytes) in needs {
         let existing = path.ancestors().find(|path| path.exists());
-        let Some((existing, metadata)) = existing.and_then(|existing| Some((existing, existing.metadata().ok()?)))
+        let Some((existing, metadata)) =
+            existing.and_then(|existing| Some((existing, existing.metadata().ok()?)))
         else {
             continue;
         };
@@ -20,7 +21,9 @@ pub(crate) fn missing<'a>(needs: impl IntoIterator<Item = (&'a Path, u64)>) -> V
         let volume = rustix::fs::statvfs(path).ok()?;
         let available = volume.f_bavail * volume.f_frsize;
         let path = path.display();
-        (needs > available).then(|| format!("not enough disk space at {path}: {needs} bytes needed, {available} available"))
+        (needs > available).then(|| {
+            format!("not enough disk space at {path}: {needs} bytes needed, {available} available")
+        })
     });
     shortfalls.collect()
 }

@@ -27,7 +27,9 @@ impl<W: Write> Seal<W> {
         if readers.is_empty() {
             return Ok(Seal::Plain(to));
         }
-        let recipients = readers.iter().map(|reader| reader.key() as &dyn age::Recipient);
+        let recipients = readers
+            .iter()
+            .map(|reader| reader.key() as &dyn age::Recipient);
         let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
         Ok(Seal::Closed(Box::new(encryptor.wrap_output(to)?)))
     }

@@ -34,7 +34,10 @@ mod tests {
             let permissions = std::fs::Permissions::from_mode(mode);
             std::fs::set_permissions(&path, permissions).expect("set");
             let reason = read(&path).expect_err("refused");
-            assert!(reason.contains("chmod 0600") && !reason.contains("hush"), "{reason}");
+            assert!(
+                reason.contains("chmod 0600") && !reason.contains("hush"),
+                "{reason}"
+            );
         }
         let permissions = std::fs::Permissions::from_mode(0o600);
         std::fs::set_permissions(&path, permissions).expect("set");

@@ -97,7 +97,8 @@ fn segment_size(dir: &Path) -> Result<SegmentSize, Error> {
             continue;
         }
         let mut head = [0; SegmentHeader::BYTES];
-        let read = fs::File::open(dir.join(&name)).and_then(|file| file.read_exact_at(&mut head, 0));
+        let read =
+            fs::File::open(dir.join(&name)).and_then(|file| file.read_exact_at(&mut head, 0));
         let found = read.ok().and_then(|()| SegmentHeader::parse(&head));
         if let Some(size) = found.and_then(|header| SegmentSize::new(header.bytes.into())) {
             return Ok(size);

@@ -61,12 +61,15 @@ pub fn problems(location: &str, credentials: Option<&FilePath>) -> Vec<String> {
             .iter()
             .map(|reason| format!("credentials: {}: {reason}", path.display()))
             .collect(),
-        Err(Error::BadPlace { location, reason }) => vec![format!("repository: `{location}`: {reason}")],
+        Err(Error::BadPlace { location, reason }) => {
+            vec![format!("repository: `{location}`: {reason}")]
+        }
         Err(other) => vec![format!("repository: {other}")],
     }
 }
 
-const DIRECTORY_WITH_CREDENTIALS: &str = "a directory repository takes no credentials (remove them)";
+const DIRECTORY_WITH_CREDENTIALS: &str =
+    "a directory repository takes no credentials (remove them)";
 
 /// The error for a write to a read-only store.
 pub(crate) fn read_only(location: &str) -> Error {
@@ -87,8 +90,9 @@ pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Ope
             return Err(invalid(DIRECTORY_WITH_CREDENTIALS.to_owned()));
         }
         // The directory may not exist. Only a path with `..` has to be resolved now.
-        let base = Path::from_absolute_path(FilePath::new(location).components().collect::<PathBuf>())
-            .or_else(|_| Path::from_filesystem_path(location));
+        let base =
+            Path::from_absolute_path(FilePath::new(location).components().collect::<PathBuf>())
+                .or_else(|_| Path::from_filesystem_path(location));
         return Ok(Opened {
             store: Arc::new(LocalFileSystem::new().with_fsync(true)),
             base: base.map_err(|error| invalid(error.to_string()))?,
@@ -123,8 +127,11 @@ pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Ope
         });
     }
     let (scheme, base) = ObjectStoreScheme::parse(&url).map_err(|_| {
-        invalid("unsupported kind of store (expected a directory, s3://, gs://, az://, https:// or \
-         pgbackrest:STANZA)".to_owned())
+        invalid(
+            "unsupported kind of store (expected a directory, s3://, gs://, az://, https:// or \
+         pgbackrest:STANZA)"
+                .to_owned(),
+        )
     })?;
     let credentials = match credentials {
         Some(path) => Credentials::read(path)?,
@@ -136,10 +143,12 @@ pub(crate) fn open(location: &str, credentials: Option<&FilePath>) -> Result<Ope
     let is_read_only = scheme == ObjectStoreScheme::Http;
     let store = build(scheme, &url, &credentials).map_err(|error| match error {
         // An option is missing, and there is no credentials file to name.
-        Error::BadCredentials { path, problems } if path.as_os_str().is_empty() => invalid(format!(
-            "{} (it can be set in a credentials file)",
-            problems.join("; ")
-        )),
+        Error::BadCredentials { path, problems } if path.as_os_str().is_empty() => {
+            invalid(format!(
+                "{} (it can be set in a credentials file)",
+                problems.join("; ")
+            ))
+        }
         other => other,
     })?;
     Ok(Opened {

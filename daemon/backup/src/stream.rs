@@ -144,7 +144,8 @@ pub async fn fetch_for_standby(
     along: TimelineId,
     to: &Path,
 ) -> Result<bool, Error> {
-    let is_newer = archive::timeline_of(name).is_none_or(|segment_timeline| segment_timeline > along);
+    let is_newer =
+        archive::timeline_of(name).is_none_or(|segment_timeline| segment_timeline > along);
     if is_newer || !wal::fetch(repository, database, name, to).await? {
         return Ok(false);
     }
@@ -152,8 +153,12 @@ pub async fn fetch_for_standby(
         return Ok(true);
     }
     let bytes = std::fs::metadata(to).map_or(0, |file| file.len());
-    let size = SegmentSize::new(bytes)
-        .ok_or_else(|| Error::Refused(format!("WAL segment {} has an invalid size of {bytes} bytes", name.as_str())))?;
+    let size = SegmentSize::new(bytes).ok_or_else(|| {
+        Error::Refused(format!(
+            "WAL segment {} has an invalid size of {bytes} bytes",
+            name.as_str()
+        ))
+    })?;
     let is_complete = end_of(repository, database, name, size, Some(along)).await? >= size.bytes();
     if !is_complete {
         // PostgreSQL goes by the exit code, but could still find the file later.
@@ -175,7 +180,10 @@ pub async fn assemble(
     to: &Path,
 ) -> Result<bool, Error> {
     let objects = repository.list(&name.pieces(database)).await?;
-    let mut chunks: Vec<Piece> = objects.iter().filter_map(|object| Piece::parse(object)).collect();
+    let mut chunks: Vec<Piece> = objects
+        .iter()
+        .filter_map(|object| Piece::parse(object))
+        .collect();
     chunks.sort();
     require_one_content(name, &chunks)?;
     let chunks = chain(&chunks);
@@ -186,8 +194,12 @@ pub async fn assemble(
     write(&temporary, |file| file.set_len(0))?;
     let header = paste(repository, first, u64::MAX, &temporary).await?;
     let size = header.and_then(|header| SegmentSize::new(header.bytes.into()));
-    let size =
-        size.ok_or_else(|| Error::Refused(format!("{} has an invalid WAL segment header", first.object)))?;
+    let size = size.ok_or_else(|| {
+        Error::Refused(format!(
+            "{} has an invalid WAL segment header",
+            first.object
+        ))
+    })?;
     let end = end_of(repository, database, name, size, along).await?;
     for chunk in &chunks[1..] {
         paste(repository, chunk, end, &temporary).await?;
@@ -234,7 +246,9 @@ fn chain(chunks: &[Piece]) -> Vec<&Piece> {
     let mut found: Vec<&Piece> = Vec::new();
     loop {
         let end = found.last().map_or(0, |last| last.to);
-        let next = chunks.iter().filter(|chunk| chunk.from <= end && chunk.to > end);
+        let next = chunks
+            .iter()
+            .filter(|chunk| chunk.from <= end && chunk.to > end);
         match next.max_by_key(|chunk| chunk.to) {
             Some(next) => found.push(next),
             None => return found,
@@ -266,8 +280,10 @@ async fn end_of(
     along: Option<TimelineId>,
 ) -> Result<u64, Error> {
     let segment_timeline = archive::timeline_of(name);
-    let (Some(along), Some(segment)) = (along.filter(|timeline| Some(*timeline) != segment_timeline), size.segment(name))
-    else {
+    let (Some(along), Some(segment)) = (
+        along.filter(|timeline| Some(*timeline) != segment_timeline),
+        size.segment(name),
+    ) else {
         return Ok(size.bytes());
     };
     let history = WalName::parse(&along.history_file())?;
@@ -276,7 +292,9 @@ async fn end_of(
     };
     let text = archive::read_text(repository, &object).await?;
     let lines = parse_history(&text).unwrap_or_default();
-    let fork = lines.iter().find(|line| Some(line.parent) == segment_timeline);
+    let fork = lines
+        .iter()
+        .find(|line| Some(line.parent) == segment_timeline);
     let Lsn(begin) = size.begin(segment.number);
     Ok(fork.map_or(size.bytes(), |line| line.end.0.saturating_sub(begin)))
 }
@@ -370,10 +388,17 @@ mod tests {
                 return Ok(None);
             }
             let restored = std::fs::read(&to).expect("it is there");
-            assert_eq!(restored.len(), MIB, "PostgreSQL accepts only full-size segments");
+            assert_eq!(
+                restored.len(),
+                MIB,
+                "PostgreSQL accepts only full-size segments"
+            );
             let same = restored.iter().zip(&self.content);
             let same = same.take_while(|(one, other)| one == other).count();
-            assert!(restored[same..].iter().all(|byte| *byte == 0), "after {same}");
+            assert!(
+                restored[same..].iter().all(|byte| *byte == 0),
+                "after {same}"
+            );
             Ok(Some(same))
         }
     }
@@ -477,7 +502,11 @@ mod tests {
             let pushed = wal::push(&fixture.repository, 7, Epoch(3), &name, &file).await;
             pushed.expect("pushed");
         }
-        assert_eq!(newest(2).await, 3, "4 does not descend from 2, and 5 is missing");
+        assert_eq!(
+            newest(2).await,
+            3,
+            "4 does not descend from 2, and 5 is missing"
+        );
         assert_eq!(newest(1).await, 4);
     }
 

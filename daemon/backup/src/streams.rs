@@ -276,11 +276,13 @@ pub async fn read_object<T: Send + 'static>(
         io::copy(&mut content, &mut io::sink()).map_err(broken("read", &object))?;
         let found = content.end().hash;
         match expected_hash {
-            Some(expected_hash) if !crate::names::agrees(&found, &expected_hash) => Err(Error::Damaged {
-                name: object,
-                wanted: expected_hash,
-                found,
-            }),
+            Some(expected_hash) if !crate::names::agrees(&found, &expected_hash) => {
+                Err(Error::Damaged {
+                    name: object,
+                    wanted: expected_hash,
+                    found,
+                })
+            }
             _ => Ok(result),
         }
     });

@@ -78,12 +78,7 @@ async fn told_by(repository: &Repository, backup: &Manifest) -> Result<Places, E
     let mut files = backup.files.iter();
     let base = files.find(|file| file.name == "base.tar");
     let object = base.and_then(|base| backup.objects(base).into_iter().next());
-    let missing = || {
-        Error::Refused(format!(
-            "backup {} has no tablespace_map",
-            backup.id
-        ))
-    };
+    let missing = || Error::Refused(format!("backup {} has no tablespace_map", backup.id));
     let (object, _hash) = object.ok_or_else(missing)?;
     let name = object.clone();
     let read = streams::read_beginning(repository, &object, move |content| {
@@ -130,7 +125,8 @@ pub(crate) fn parse(text: &str) -> Places {
         is_escaped = false;
     }
     let entries = lines.iter().filter_map(|line| line.split_once(' '));
-    entries.map(|(number, dir)| (number.to_owned(), PathBuf::from(dir)))
+    entries
+        .map(|(number, dir)| (number.to_owned(), PathBuf::from(dir)))
         .collect()
 }
 
@@ -234,8 +230,7 @@ pub(crate) fn make(dirs: &Places) -> Result<(), Error> {
 /// Fails on a file error.
 pub fn forget(copy: &Path) -> Result<(), Error> {
     let dirs = linked(copy).into_values();
-    dirs
-        .filter(|dir| is_within(dir))
+    dirs.filter(|dir| is_within(dir))
         .try_for_each(|dir| remove(&dir))
 }
 
@@ -250,8 +245,7 @@ pub fn forget_left(before: &Places, copy: &Path) -> Result<(), Error> {
         .iter()
         .filter(|(number, dir)| now.get(*number) != Some(*dir));
     let dirs = unlinked.map(|(_, dir)| dir);
-    dirs
-        .filter(|dir| is_within(dir))
+    dirs.filter(|dir| is_within(dir))
         .try_for_each(|dir| remove(dir))
 }
 

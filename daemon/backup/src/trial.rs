@@ -127,7 +127,8 @@ impl Trial<'_> {
     }
 
     async fn unpack(&self, route: &Route) -> Result<()> {
-        let binary = std::env::current_exe().context("could not find the clusterd-backup binary")?;
+        let binary =
+            std::env::current_exe().context("could not find the clusterd-backup binary")?;
         let mut command = Command::new(binary);
         command.arg("restore");
         command.args(crate::passed_on(self.place, self.unlock)?);
@@ -222,7 +223,9 @@ impl Trial<'_> {
         let mut findings = Findings::new(Level::Replay);
         match counts::of_copy(&self.login(), digests.at).await {
             Ok(copy) => findings.problems.extend(digests.differences(&copy)),
-            Err(error) => findings.problems.push(format!("could not count the tables of the copy: {error:#}")),
+            Err(error) => findings
+                .problems
+                .push(format!("could not count the tables of the copy: {error:#}")),
         }
         findings.checked.push(format!(
             "{}, compared with the standby's at {}",

@@ -293,9 +293,14 @@ async fn bounded(
         () = orphaned(flags.while_stdin) => Some("the verification was aborted because its parent process exited".to_owned()),
     };
     if let Some(reason) = abort_reason {
-        let level = report.levels.last().map_or(Level::Files, |findings| findings.level);
+        let level = report
+            .levels
+            .last()
+            .map_or(Level::Files, |findings| findings.level);
         let level_name = level.as_str();
-        report.problems.push(format!("{reason}, in level {level_name}"));
+        report
+            .problems
+            .push(format!("{reason}, in level {level_name}"));
     }
     if let Some(test_restore) = &test_restore
         && let Err(error) = trial::clear(test_restore.bin_dir, &test_restore.copy).await
@@ -323,8 +328,8 @@ pub async fn orphaned(is_enabled: bool) {
 async fn clear_scratch(flags: &Flags, scratch: &Path) -> Result<()> {
     let bin_dir = flags.bin_dir.as_deref();
     let bin_dir = bin_dir.context("--bin-dir is required to stop PostgreSQL")?;
-    for entry in
-        std::fs::read_dir(scratch).with_context(|| format!("could not read {}", scratch.display()))?
+    for entry in std::fs::read_dir(scratch)
+        .with_context(|| format!("could not read {}", scratch.display()))?
     {
         let copy = entry?.path();
         let name = copy.file_name().unwrap_or_default().to_string_lossy();
@@ -339,8 +344,12 @@ async fn clear_scratch(flags: &Flags, scratch: &Path) -> Result<()> {
 /// Checks that the backup fits. WAL replay needs additional space.
 fn require_room(scratch: &Path, backup: &Manifest) -> Result<()> {
     let needed = backup.restored_bytes();
-    let volume = rustix::fs::statvfs(scratch)
-        .with_context(|| format!("could not determine the free disk space in {}", scratch.display()))?;
+    let volume = rustix::fs::statvfs(scratch).with_context(|| {
+        format!(
+            "could not determine the free disk space in {}",
+            scratch.display()
+        )
+    })?;
     let free = volume.f_bavail.saturating_mul(volume.f_frsize);
     anyhow::ensure!(
         free > needed,
@@ -380,7 +389,10 @@ async fn levels(
     let Some(test_restore) = test_restore else {
         return;
     };
-    let is_good = report.levels.iter().all(|findings| findings.problems.is_empty());
+    let is_good = report
+        .levels
+        .iter()
+        .all(|findings| findings.problems.is_empty());
     report.levels.push(Findings::new(Level::Start));
     let Some(findings) = report.levels.last_mut() else {
         return;

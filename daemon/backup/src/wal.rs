@@ -60,7 +60,10 @@ pub async fn find(
     name: &WalName,
 ) -> Result<Option<String>, Error> {
     let objects = repository.list(&name.folder(database)).await?;
-    let hashes: BTreeSet<&str> = objects.iter().filter_map(|object| names::hash_of(object)).collect();
+    let hashes: BTreeSet<&str> = objects
+        .iter()
+        .filter_map(|object| names::hash_of(object))
+        .collect();
     if hashes.len() > 1 {
         return Err(Error::TwoContents {
             name: name.as_str().to_owned(),
@@ -205,7 +208,9 @@ mod tests {
     async fn damage_is_found_and_nothing_is_put_in_place() {
         let fixture = Fixture::new();
         fixture.push(3, &[b'x'; 10_000]).await;
-        let object = find(&fixture.repository, 7, &fixture.name).await.expect("listed");
+        let object = find(&fixture.repository, 7, &fixture.name)
+            .await
+            .expect("listed");
         let path = fixture
             .temp_dir
             .path()

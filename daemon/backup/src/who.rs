@@ -59,7 +59,8 @@ pub async fn lease_of_restore(
 
 /// Parses a duration such as "90s", "30m" or "7d".
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("invalid duration `{text}` (expected a value such as 90s, 30m, 6h or 7d)");
+    let invalid =
+        || format!("invalid duration `{text}` (expected a value such as 90s, 30m, 6h or 7d)");
     let span: Span = text.parse().map_err(|_| invalid())?;
     let days = SpanRelativeTo::days_are_24_hours();
     let exact = span.to_duration(days).map_err(|_| invalid())?;

@@ -61,7 +61,9 @@ impl World {
     pub fn take_up(&mut self, node: usize, action: Action, is_primary: bool) {
         let name = name(&action);
         self.coverage.count("action", name);
-        let kills = |candidate: &Action| matches!(candidate, Action::Fence { .. } | Action::Quarantine { .. });
+        let kills = |candidate: &Action| {
+            matches!(candidate, Action::Fence { .. } | Action::Quarantine { .. })
+        };
         let is_fence = is_primary && kills(&action);
         if let Some(running) = &self.nodes[node].mind.doing {
             let same_drain =
@@ -247,7 +249,9 @@ impl World {
                 next
             }
             Action::StopToLower { epoch } => self.stop_to_lower(node, *epoch, current_step),
-            Action::LowerParameters { start, .. } => self.lower_parameters(node, *start, current_step),
+            Action::LowerParameters { start, .. } => {
+                self.lower_parameters(node, *start, current_step)
+            }
             Action::MarkUsed { epoch } => {
                 let durable = &mut self.nodes[node].durable;
                 durable.used = durable.used.max(*epoch);
@@ -264,7 +268,11 @@ impl World {
             Action::KillForeign => {
                 let at = self.now + 20 * MS;
                 self.nodes[node].postgres.begin_to_die(at, false);
-                if current_step == 0 { Some(40 * MS) } else { None }
+                if current_step == 0 {
+                    Some(40 * MS)
+                } else {
+                    None
+                }
             }
             Action::RestartStandby {
                 request: Some(request),
@@ -276,7 +284,9 @@ impl World {
                 None
             }
             Action::SetAside { restore } => self.set_aside(node, restore, current_step),
-            Action::TakeRestored { incarnation } => self.take_restored(node, *incarnation, current_step),
+            Action::TakeRestored { incarnation } => {
+                self.take_restored(node, *incarnation, current_step)
+            }
             Action::TakeBack => self.take_back(node, current_step),
             Action::DropAside => {
                 self.nodes[node].postgres.aside = None;
@@ -643,7 +653,8 @@ impl World {
             }
         };
         let wanted = wanted.map(|entry| entry.timeline);
-        let is_expected_source = Some(data.timeline()) == work.source && Some(data.timeline()) == wanted;
+        let is_expected_source =
+            Some(data.timeline()) == work.source && Some(data.timeline()) == wanted;
         if !is_expected_source && self.mutant != Mutant::CloneFromAnybody {
             return None;
         }

@@ -126,7 +126,9 @@ impl Campaign {
                 format!("{}\n  minimized: {written}", outcome.violations.join("\n"))
             }
             None if outcome.simulated < LENGTH => "schedule is too short".to_owned(),
-            None if outcome.faults < LEAST_FAULTS => format!("schedule has only {} faults", outcome.faults),
+            None if outcome.faults < LEAST_FAULTS => {
+                format!("schedule has only {} faults", outcome.faults)
+            }
             None if outcome.events < LEAST_EVENTS * outcome.simulated / SECOND => {
                 format!("schedule has only {} events", outcome.events)
             }
@@ -152,7 +154,8 @@ impl Campaign {
             surprises.is_empty(),
             "sim/runner/reachable.rs is out of date: {surprises:#?}"
         );
-        let is_full_campaign = self.kinds.len() == Kind::read("all").len() && totals.schedules() >= ENOUGH;
+        let is_full_campaign =
+            self.kinds.len() == Kind::read("all").len() && totals.schedules() >= ENOUGH;
         let gaps = totals.coverage.gaps();
         assert!(
             !is_full_campaign || gaps.is_empty(),
@@ -202,7 +205,8 @@ fn schedules_keep_every_property() {
 #[ignore = "runs for as long as requested: use cargo xtask sim"]
 fn campaign() {
     if let Some(path) = text("SIM_CASE") {
-        let written = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
+        let written =
+            std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
         let (output, violations) = replay(&written);
         println!("{output}");
         assert!(violations.is_empty(), "{violations:#?}");
@@ -210,7 +214,8 @@ fn campaign() {
     }
     let kinds = Kind::read(&text("SIM_MODE").unwrap_or_else(|| "all".to_owned()));
     let mutant = text("SIM_MUTANT").map(|name| {
-        Mutant::read(&name).unwrap_or_else(|| panic!("unknown mutant `{name}`, expected one of {:?}", Mutant::ALL))
+        Mutant::read(&name)
+            .unwrap_or_else(|| panic!("unknown mutant `{name}`, expected one of {:?}", Mutant::ALL))
     });
     let mutant = mutant.unwrap_or(Mutant::None);
     if let Some(seed) = number("SIM_SEED") {

@@ -137,7 +137,8 @@ impl Chance {
                 };
                 self.faults[index] = now + pause;
                 // Add a fault while the request or preset change is in progress.
-                let is_asked = |fault: &Fault| matches!(fault.what, What::Asked(_) | What::PresetSet(_));
+                let is_asked =
+                    |fault: &Fault| matches!(fault.what, What::Asked(_) | What::PresetSet(_));
                 if injected.iter().any(is_asked) {
                     self.faults
                         .push(now + self.random.between(5 * MS, 900 * MS));
@@ -185,7 +186,12 @@ impl Chance {
                     What::DiesAfterSteps(node, steps),
                     What::PostgresKilled(node),
                 ];
-                return kinds.map(|kind| Fault { what: kind, lasts: None }).to_vec();
+                return kinds
+                    .map(|kind| Fault {
+                        what: kind,
+                        lasts: None,
+                    })
+                    .to_vec();
             }
             36..45 => return for_good(What::PostgresKilled(node)),
             45..51 => (What::DaemonFrozen(node), length),
@@ -266,7 +272,10 @@ impl Chance {
                 return Fault { what: kind, lasts };
             }
         };
-        Fault { what: kind, lasts: None }
+        Fault {
+            what: kind,
+            lasts: None,
+        }
     }
 
     /// Begins an in-place restore, or undoes or confirms the open one.
@@ -277,7 +286,10 @@ impl Chance {
             true if self.restores.chance(600) => What::RestoreUndone,
             true => What::RestoreConfirmed,
         };
-        Fault { what: kind, lasts: None }
+        Fault {
+            what: kind,
+            lasts: None,
+        }
     }
 
     /// A standby takes a snapshot or backup and then stays down past the timeout.

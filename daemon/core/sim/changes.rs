@@ -81,8 +81,14 @@ impl World {
             k_min: Some(initial.k_min),
             preset: None,
             zones: zones.collect(),
-            nosync: own(settings).into_iter().map(|member| (member, None)).collect(),
-            sync_priority: own(settings).into_iter().map(|member| (member, None)).collect(),
+            nosync: own(settings)
+                .into_iter()
+                .map(|member| (member, None))
+                .collect(),
+            sync_priority: own(settings)
+                .into_iter()
+                .map(|member| (member, None))
+                .collect(),
             ..SettingsChange::default()
         }
     }

@@ -253,7 +253,10 @@ impl World {
 
     fn of_snapshots(&mut self, node: usize, state: &ClusterState) -> Option<Command> {
         let member = self.names[node].clone();
-        let (id, snapshot) = state.snapshots.iter().max_by_key(|(_, entry)| entry.index)?;
+        let (id, snapshot) = state
+            .snapshots
+            .iter()
+            .max_by_key(|(_, entry)| entry.index)?;
         let id = id.clone();
         let data = self.nodes[node].postgres.data.as_ref();
         if !snapshot.is_open() {

@@ -103,12 +103,18 @@ impl Coverage {
                 found.push(format!("{} {} was reached: {reason}", key.0, told(key)));
             }
         }
-        let is_closed = |kind: &str| GROUPS.iter().any(|group| group.is_closed && group.kind == kind);
+        let is_closed = |kind: &str| {
+            GROUPS
+                .iter()
+                .any(|group| group.is_closed && group.kind == kind)
+        };
         let unknown = self
             .counts
             .keys()
             .filter(|key| is_closed(key.0) && !all.contains(*key));
-        found.extend(unknown.map(|key| format!("{} {} was reached but is not listed", key.0, told(key))));
+        found.extend(
+            unknown.map(|key| format!("{} {} was reached but is not listed", key.0, told(key))),
+        );
         found
     }
 

@@ -38,7 +38,12 @@ pub fn for_each_seed(databases: usize, check: impl Fn(&mut World, usize, usize))
 
 impl World {
     pub fn inject(&mut self, kind: What) {
-        assert!(self.strike(&Fault { what: kind, lasts: None }) || !self.violations.is_empty());
+        assert!(
+            self.strike(&Fault {
+                what: kind,
+                lasts: None
+            }) || !self.violations.is_empty()
+        );
     }
 
     pub fn within(&mut self, limit: Micros, expectation: &str, holds: impl Fn(&World) -> bool) {
@@ -51,7 +56,12 @@ impl World {
         }
     }
 
-    pub fn throughout(&mut self, duration: Micros, expectation: &str, holds: impl Fn(&World) -> bool) {
+    pub fn throughout(
+        &mut self,
+        duration: Micros,
+        expectation: &str,
+        holds: impl Fn(&World) -> bool,
+    ) {
         let end = self.now + duration;
         while self.violations.is_empty() && self.now < end {
             self.run_until(self.now + 50 * MS);

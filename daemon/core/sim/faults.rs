@@ -168,7 +168,9 @@ impl World {
             | What::OneWayCut(..)
             | What::Split(_)
             | What::SlowNetwork(..) => self.harm_network(&fault.what, lasts),
-            What::Clock(node, clock_fault, target) => self.break_clocks(*node, *clock_fault, *target),
+            What::Clock(node, clock_fault, target) => {
+                self.break_clocks(*node, *clock_fault, *target)
+            }
             What::Asked(kind) => self.ask(kind.clone()),
             What::CalledOff => self.call_off(),
             What::Paused => {

@@ -196,7 +196,9 @@ impl World {
             }
             None => {
                 let age = Duration::ZERO;
-                leader_state.reports.insert(name.clone(), Seen { report, age });
+                leader_state
+                    .reports
+                    .insert(name.clone(), Seen { report, age });
                 false
             }
         };
@@ -300,7 +302,9 @@ impl World {
             lease_waited_out: granter.lease_waited_out()
                 || self.mutant == Mutant::GrantWithoutWaiting,
             wait_left: granter.wait_left(),
-            ended_age: leader_state.ended.map_or(Duration::ZERO, |(_, at)| now.since(at)),
+            ended_age: leader_state
+                .ended
+                .map_or(Duration::ZERO, |(_, at)| now.since(at)),
             voters: &self.truth.voters,
             learners: &learners,
             elect_asked_age: leader_state.elect_asked.map(|at| now.since(at)),
@@ -427,7 +431,9 @@ impl World {
                 old.iter().map(swapped).collect()
             }
             VoterChange::Add(new) => old.iter().chain([new]).copied().collect(),
-            VoterChange::Remove(removed) => old.iter().copied().filter(|id| id != removed).collect(),
+            VoterChange::Remove(removed) => {
+                old.iter().copied().filter(|id| id != removed).collect()
+            }
         };
         if reached(self, &old) && reached(self, &next) {
             if let VoterChange::Remove(removed) = change {

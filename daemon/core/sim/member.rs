@@ -112,7 +112,9 @@ impl World {
         }
         if let Some(reign) = &state.reign
             && reign.phase != Phase::Granted
-            && leader_state.ended.is_none_or(|(epoch, _)| epoch != reign.epoch)
+            && leader_state
+                .ended
+                .is_none_or(|(epoch, _)| epoch != reign.epoch)
         {
             leader_state.ended = Some((reign.epoch, now));
         }
@@ -601,8 +603,7 @@ impl World {
         }
         if has_grown {
             if is_detaching {
-                self.coverage
-                    .count("world", "received WAL while detaching");
+                self.coverage.count("world", "received WAL while detaching");
             }
             self.check_received(node, upstream.epoch);
         }
@@ -633,7 +634,11 @@ impl World {
         };
         let mut observation = self.look(node);
         self.observe_seal(node, &observation);
-        let mut health = observation.health.take().map(|boxed| *boxed).unwrap_or_default();
+        let mut health = observation
+            .health
+            .take()
+            .map(|boxed| *boxed)
+            .unwrap_or_default();
         self.add_health(node, &observation.postgres, &mut health);
         health.integrity = self.scrub(node, &observation.postgres);
         health.feature_version = Some(cluster_core::change::feature::FEATURE_VERSION);

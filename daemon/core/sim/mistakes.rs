@@ -107,7 +107,9 @@ impl World {
         match self.mutant {
             Mutant::SealsTrustTheLease => {
                 // Messages in flight when the lease expired have arrived by now.
-                let is_safe = leader_state.over_since.is_some_and(|at| now - at > UNDER_WAY);
+                let is_safe = leader_state
+                    .over_since
+                    .is_some_and(|at| now - at > UNDER_WAY);
                 for seen in leader_state
                     .reports
                     .values_mut()

@@ -142,6 +142,9 @@ fn seals_that_trust_the_lease_are_caught_when_clocks_jump_and_only_then() {
             .violations
             .iter()
             .find(|text| properties.iter().any(|property| text.contains(property)));
-        assert_eq!(lost, None, "seed {seed}: data was lost without a clock fault");
+        assert_eq!(
+            lost, None,
+            "seed {seed}: data was lost without a clock fault"
+        );
     }
 }

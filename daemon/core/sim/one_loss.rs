@@ -42,7 +42,10 @@ fn lose_one(kind: Kind, seed: u64) -> Vec<String> {
         1 => What::HostFrozen(victim),
         _ => What::CutOff(victim),
     };
-    world.strike(&Fault { what: fault_kind, lasts: None });
+    world.strike(&Fault {
+        what: fault_kind,
+        lasts: None,
+    });
     let lost = world.now;
     // A primary that is still open right after the failure does not count.
     world.run_until(lost + SECOND);

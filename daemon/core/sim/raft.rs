@@ -72,9 +72,7 @@ pub struct Truth {
 
 impl Truth {
     pub fn newest(&self) -> &Rc<ClusterState> {
-        self.states
-            .last()
-            .expect("the initial state always exists")
+        self.states.last().expect("the initial state always exists")
     }
 
     pub fn new_entry(&mut self, vote: LeaderVote, command: Command) -> u32 {
@@ -126,7 +124,8 @@ impl Truth {
         next.history.drain(..old);
         self.history.extend(self.shadow.history.drain(..old));
         // A rolling restart reads the outcomes of its own requests.
-        let is_roll = |request: &Request| request.is_open() && request.kind == RequestKind::RestartPending;
+        let is_roll =
+            |request: &Request| request.is_open() && request.kind == RequestKind::RestartPending;
         let is_rolling = next.requests.values().any(is_roll);
         for state in [next, &mut self.shadow] {
             state

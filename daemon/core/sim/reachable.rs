@@ -166,26 +166,23 @@ const POSTGRES: Following = &[
 /// The hazards that the simulation can express: each code with the counter that shows that it
 /// occurred.
 pub const HAZARDS: &[(&str, Key)] = &[
-    (
-        "A1",
-        ("world", "asynchronous failover lost WAL", ""),
-    ),
+    ("A1", ("world", "asynchronous failover lost WAL", "")),
     ("A2", ("reason", "missing-members", "")),
     ("A3", ("world", "granted during a sync quorum change", "")),
     ("A6", ("fault", "wait cancelled", "")),
     ("A14", ("world", "cloned", "")),
     ("A16", ("world", "sync quorum set in an ended epoch", "")),
     ("A22", ("change", "zones", "")),
-    ("A23", ("world", "acknowledged under mixed sync quorums", "")),
+    (
+        "A23",
+        ("world", "acknowledged under mixed sync quorums", ""),
+    ),
     ("B1", ("world", "received WAL while detaching", "")),
     ("B5", ("reason", "reading-wal", "")),
     ("B6", ("world", "an abandoned timeline had more WAL", "")),
     ("B7", ("reason", "drain", "")),
     ("B10", ("reason", "fast-forward", "")),
-    (
-        "B13",
-        ("world", "leader changed during a failover", ""),
-    ),
+    ("B13", ("world", "leader changed during a failover", "")),
     ("B14", ("reign", "promoted", "revoked")),
     ("B17", ("reason", "restart-in-place", "")),
     ("C2", ("reason", "stale-truth", "")),

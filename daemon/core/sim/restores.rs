@@ -35,7 +35,9 @@ impl World {
 
     pub fn open_restore(&self) -> Option<RequestId> {
         let restore = self.truth.newest().restore.as_ref();
-        restore.filter(|restore| restore.is_open()).map(|restore| restore.id.clone())
+        restore
+            .filter(|restore| restore.is_open())
+            .map(|restore| restore.id.clone())
     }
 
     pub fn undo_restore(&mut self) -> bool {
@@ -79,7 +81,8 @@ impl World {
         };
         let is_turned = matches!(restore.stage, RestoreStage::Turned { .. });
         let leader = self.ready_leader();
-        let is_lost = leader.is_some_and(|node| self.nodes[node].lead.last_verdict == "no-candidate");
+        let is_lost =
+            leader.is_some_and(|node| self.nodes[node].lead.last_verdict == "no-candidate");
         let stays = restore.index.is_multiple_of(2) && !is_lost;
         match is_turned && stays && state.awaited_copy().is_none() {
             true => self.confirm_restore(),
@@ -175,14 +178,22 @@ impl World {
         None
     }
 
-    pub fn take_restored(&mut self, node: usize, incarnation: Incarnation, step: u8) -> Option<Micros> {
+    pub fn take_restored(
+        &mut self,
+        node: usize,
+        incarnation: Incarnation,
+        step: u8,
+    ) -> Option<Micros> {
         if step == 0 {
             return Some(self.random.between(MS, 20 * MS));
         }
         let after = self.state_of(node).trunk.as_ref().map(|trunk| trunk.after);
         let host = &mut self.nodes[node];
-        let is_expected = |(_, copy, _): &(RequestId, RestoredCopy, Data)| copy.incarnation == incarnation;
-        if !host.postgres.set_is_empty() || !host.postgres.restored.as_ref().is_some_and(is_expected) {
+        let is_expected =
+            |(_, copy, _): &(RequestId, RestoredCopy, Data)| copy.incarnation == incarnation;
+        if !host.postgres.set_is_empty()
+            || !host.postgres.restored.as_ref().is_some_and(is_expected)
+        {
             return None;
         }
         host.postgres.data = host.postgres.restored.take().map(|(_, _, data)| data);

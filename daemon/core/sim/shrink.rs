@@ -21,7 +21,9 @@ const MOST_PLAYED: u32 = 3000;
 
 /// Extracts the property code from a violation such as `at 12.3 s: S5: …`.
 pub fn property(violation: &str) -> &str {
-    let text = violation.split_once(" s: ").map_or(violation, |parts| parts.1);
+    let text = violation
+        .split_once(" s: ")
+        .map_or(violation, |parts| parts.1);
     text.split_once(':').map_or(text, |parts| parts.0)
 }
 
@@ -91,7 +93,9 @@ impl Shrinker {
     fn shorter(&mut self) {
         for index in 0..self.best.faults.len() {
             for divisor in [8, 2] {
-                let before = index.checked_sub(1).map_or(0, |previous| self.best.faults[previous].0);
+                let before = index
+                    .checked_sub(1)
+                    .map_or(0, |previous| self.best.faults[previous].0);
                 let Some(gap) = self.best.faults.get(index).map(|(at, _)| at - before) else {
                     break;
                 };
@@ -128,7 +132,8 @@ impl Shrinker {
             |script| script.beginning.setup.tags.clear(),
             |script| script.begins_well = true,
             |script| {
-                script.faults
+                script
+                    .faults
                     .iter_mut()
                     .for_each(|(_, fault)| fault.lasts = None)
             },
@@ -166,9 +171,7 @@ pub fn shrink(script: &Script, violation: &str) -> Script {
 /// Returns the script as a transcript, with its output.
 pub fn transcript(script: &Script) -> String {
     let violations = script.play(false).violations;
-    let violation = violations
-        .first()
-        .map_or("no violation", String::as_str);
+    let violation = violations.first().map_or("no violation", String::as_str);
     replay(&format!("# {violation}\n{}\n----\n", script.text())).0
 }
 
@@ -210,9 +213,18 @@ fn a_schedule_that_is_written_down_goes_as_it_went() {
     for seed in 1..=40 {
         for kind in Kind::read("all") {
             let original = run(kind, seed, Mutant::None, false);
-            assert_eq!(original.script.play(false).digest, original.digest, "{seed}");
+            assert_eq!(
+                original.script.play(false).digest,
+                original.digest,
+                "{seed}"
+            );
             let (_, violations) = replay(&original.script.text());
-            assert_eq!(violations, original.violations, "{}", original.script.text());
+            assert_eq!(
+                violations,
+                original.violations,
+                "{}",
+                original.script.text()
+            );
         }
     }
 }

@@ -354,7 +354,11 @@ impl World {
             reloaded_unix_ms: Some(commits.reloaded),
             canary_waited: commits.canary_waited,
         });
-        let is_proven = |rule| host.mind.proven.is_some_and(|verified| verified.rule == rule);
+        let is_proven = |rule| {
+            host.mind
+                .proven
+                .is_some_and(|verified| verified.rule == rule)
+        };
         // The next iteration of the member loop wakes the setter.
         let may_rest = match &step {
             SetterStep::Rest { .. } => true,
@@ -405,7 +409,10 @@ impl World {
                 for name in names {
                     // Terminate the walsender. Its successor starts with the newest setting.
                     let name = name.parse();
-                    if let Some(sender) = name.ok().and_then(|parsed| commits.senders.get_mut(&parsed)) {
+                    if let Some(sender) = name
+                        .ok()
+                        .and_then(|parsed| commits.senders.get_mut(&parsed))
+                    {
                         sender.is_connected = false;
                     }
                 }
@@ -446,7 +453,9 @@ impl World {
         let mut standbys: Vec<StandbySeen> = standbys.collect();
         let newest = self.state_of(node).live_rules.last();
         for (member, incarnation) in newest.iter().flat_map(|rule| &rule.set) {
-            let is_seen = |standby: &StandbySeen| standby.member == *member && standby.incarnation == *incarnation;
+            let is_seen = |standby: &StandbySeen| {
+                standby.member == *member && standby.incarnation == *incarnation
+            };
             if !standbys.iter().any(is_seen) {
                 standbys.push(StandbySeen {
                     member: member.clone(),

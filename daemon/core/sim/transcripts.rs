@@ -114,7 +114,10 @@ impl Case {
     /// Simulates a manual promotion while the daemon was down, followed by a host crash.
     fn promote_unseen(&mut self, node: usize) {
         let host = &mut self.world.nodes[node].postgres;
-        assert!(!host.runs(), "the host must be down before `promoted-unseen`");
+        assert!(
+            !host.runs(),
+            "the host must be down before `promoted-unseen`"
+        );
         if let Some(data) = &mut host.data {
             data.line.push((data.timeline().next(), data.end));
             data.redo = data.end;

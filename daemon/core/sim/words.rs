@@ -72,7 +72,9 @@ fn read_tags(text: &str) -> Option<Tags> {
         match word.split_once('=') {
             None if word == "nofailover" => tags.nofailover = true,
             None if word == "nosync" => tags.nosync = true,
-            Some(("failover_priority", value)) => tags.failover_priority = Some(value.parse().ok()?),
+            Some(("failover_priority", value)) => {
+                tags.failover_priority = Some(value.parse().ok()?)
+            }
             Some(("sync_priority", value)) => tags.sync_priority = Some(value.parse().ok()?),
             _ => return None,
         }
@@ -144,7 +146,9 @@ impl Beginning {
                 Some(("preset", value)) => setup.preset = value.parse().ok()?,
                 Some(("mode", value)) => setup.kind = *Kind::read(value).first()?,
                 // `k_min` defaults to `k`.
-                Some(("k", value)) => (setup.k, setup.k_min) = (value.parse().ok()?, value.parse().ok()?),
+                Some(("k", value)) => {
+                    (setup.k, setup.k_min) = (value.parse().ok()?, value.parse().ok()?)
+                }
                 Some(("k_min", value)) => setup.k_min = value.parse().ok()?,
                 Some(("zones", value)) => {
                     let zones = value.bytes().map(|zone| zone - b'0');
@@ -400,9 +404,10 @@ fn read_setting(words: &[&str], node_index: &dyn Fn(&str) -> Option<usize>) -> O
         ["mode", "strict"] => Setting::Mode(Mode::Strict),
         ["k", k] => Setting::K(k.parse().ok()?),
         ["k_min", k_min] => Setting::KMin(k_min.parse().ok()?),
-        ["zone", node, zone] => {
-            Setting::Zone(node_index(node)?, (*zone != "none").then(|| (*zone).to_owned()))
-        }
+        ["zone", node, zone] => Setting::Zone(
+            node_index(node)?,
+            (*zone != "none").then(|| (*zone).to_owned()),
+        ),
         ["nosync", node, nosync] => Setting::NoSync(node_index(node)?, nosync.parse().ok()?),
         ["sync_priority", node, priority] => {
             Setting::SyncPriority(node_index(node)?, priority.parse().ok()?)

@@ -152,9 +152,7 @@ fn number(text: &str, max: i32, name: &str, problems: &mut Vec<String>) -> i32 {
     match text.parse() {
         Ok(number) if (0..=max).contains(&number) => number,
         Ok(_) | Err(_) => {
-            problems.push(format!(
-                "{name}: {text} is not a number from 0 to {max}"
-            ));
+            problems.push(format!("{name}: {text} is not a number from 0 to {max}"));
             0
         }
     }
@@ -169,7 +167,9 @@ fn account(name: Option<&str>, problems: &mut Vec<String>) -> Option<Account> {
     match found {
         Err(error) => problems.push(format!("--user: {error}")),
         Ok(account) if account.uid.is_root() => {
-            problems.push("--user: PostgreSQL cannot run as root (specify an unprivileged user)".to_owned());
+            problems.push(
+                "--user: PostgreSQL cannot run as root (specify an unprivileged user)".to_owned(),
+            );
         }
         Ok(account) if !is_root && account.uid != Uid::effective() => problems.push(format!(
             "--user: only root can run PostgreSQL as {} (start the guard as that user)",

@@ -160,7 +160,9 @@ impl GuardConnection {
         }
         match self.read_line(clock::boottime() + limit)? {
             GuardLine::Event(event) => Ok(event),
-            GuardLine::Answer { .. } => Err(Error::Unexpected("expected an event, received a reply".to_owned())),
+            GuardLine::Answer { .. } => Err(Error::Unexpected(
+                "expected an event, received a reply".to_owned(),
+            )),
         }
     }
 
@@ -180,7 +182,9 @@ impl GuardConnection {
                 }
                 GuardLine::Answer { id, .. } => {
                     let id = id.unwrap_or_default();
-                    return Err(Error::Unexpected(format!("reply to another request ({id})")));
+                    return Err(Error::Unexpected(format!(
+                        "reply to another request ({id})"
+                    )));
                 }
                 GuardLine::Event(event) => self.events.push(event),
             }

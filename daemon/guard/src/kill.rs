@@ -241,7 +241,10 @@ impl Killing {
             return self.stop_then_kill(&targets);
         }
         let is_member = |process: &Process| scan.own.iter().any(|own| own.pid == process.pid);
-        let others: Vec<&Process> = targets.into_iter().filter(|process| !is_member(process)).collect();
+        let others: Vec<&Process> = targets
+            .into_iter()
+            .filter(|process| !is_member(process))
+            .collect();
         match others.is_empty() {
             true => Found::Dying,
             false => self.stop_then_kill(&others),

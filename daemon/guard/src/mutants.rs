@@ -6,7 +6,9 @@
 //! compiled out. With the feature, a release build fails.
 
 #[cfg(all(feature = "mutants", not(debug_assertions)))]
-compile_error!("the `mutants` feature disables safety mechanisms and cannot be used in a release build");
+compile_error!(
+    "the `mutants` feature disables safety mechanisms and cannot be used in a release build"
+);
 
 /// A disabled safety mechanism, named after the resulting misbehavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

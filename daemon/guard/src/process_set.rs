@@ -68,7 +68,12 @@ impl Burnt {
 /// # Errors
 ///
 /// The epoch is fenced or is not the set's, or the deadline is invalid. The set is then unchanged.
-pub fn arm(set: &mut ProcessSet, fenced: Burnt, requested: Arm, now_ns: u64) -> Result<Arm, Refusal> {
+pub fn arm(
+    set: &mut ProcessSet,
+    fenced: Burnt,
+    requested: Arm,
+    now_ns: u64,
+) -> Result<Arm, Refusal> {
     let refuse = |code, message| Err(Refusal { code, message });
     if fenced.covers(requested.epoch) {
         let message = format!(
@@ -142,7 +147,10 @@ mod tests {
         );
         for other in [2, 4] {
             let refusal = arm(&mut set, Burnt::default(), wanted(other, 200), 50);
-            assert_eq!(refusal.map_err(|refusal| refusal.code), Err(RefusalCode::WrongEpoch));
+            assert_eq!(
+                refusal.map_err(|refusal| refusal.code),
+                Err(RefusalCode::WrongEpoch)
+            );
         }
         assert_eq!(set.kill_at_ns(), Some(100));
     }
@@ -151,9 +159,15 @@ mod tests {
     fn a_deadline_moves_only_forwards() {
         let mut set = standby();
         let fenced = Burnt::default();
-        assert_eq!(arm(&mut set, fenced, wanted(3, 100), 50), Ok(wanted(3, 100)));
+        assert_eq!(
+            arm(&mut set, fenced, wanted(3, 100), 50),
+            Ok(wanted(3, 100))
+        );
         assert_eq!(arm(&mut set, fenced, wanted(3, 90), 50), Ok(wanted(3, 100)));
-        assert_eq!(arm(&mut set, fenced, wanted(3, 120), 50), Ok(wanted(3, 120)));
+        assert_eq!(
+            arm(&mut set, fenced, wanted(3, 120), 50),
+            Ok(wanted(3, 120))
+        );
     }
 
     #[test]
@@ -163,7 +177,10 @@ mod tests {
         fenced.burn(4);
         for epoch in [4, 5] {
             let refusal = arm(&mut standby(), fenced, wanted(epoch, 100), 50);
-            assert_eq!(refusal.map_err(|refusal| refusal.code), Err(RefusalCode::EpochBurnt));
+            assert_eq!(
+                refusal.map_err(|refusal| refusal.code),
+                Err(RefusalCode::EpochBurnt)
+            );
         }
         assert!(arm(&mut standby(), fenced, wanted(6, 100), 50).is_ok());
     }
@@ -180,7 +197,10 @@ mod tests {
         let far = wanted(1, 50 + FARTHEST_DEADLINE_NS + 1);
         for invalid in [late, far, wanted(1, 50), wanted(1, 49)] {
             let refusal = arm(&mut set, Burnt::default(), invalid, 50);
-            assert_eq!(refusal.map_err(|refusal| refusal.code), Err(RefusalCode::BadDeadline));
+            assert_eq!(
+                refusal.map_err(|refusal| refusal.code),
+                Err(RefusalCode::BadDeadline)
+            );
         }
         assert_eq!(set.armed, None);
     }

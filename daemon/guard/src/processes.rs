@@ -232,7 +232,10 @@ pub fn descends_from(pid: i32, root: i32) -> bool {
 
 /// Maps each descendant of `root` to the direct child of `root` that it descends from.
 pub fn branches(processes: &[Process], root: i32) -> HashMap<i32, i32> {
-    let parents: HashMap<i32, i32> = processes.iter().map(|process| (process.pid, process.parent)).collect();
+    let parents: HashMap<i32, i32> = processes
+        .iter()
+        .map(|process| (process.pid, process.parent))
+        .collect();
     let mut found = HashMap::new();
     for process in processes {
         let mut current = process.pid;

@@ -32,7 +32,9 @@ pub fn id_of(line: &[u8]) -> Option<u64> {
     struct Id {
         id: u64,
     }
-    serde_json::from_slice(line).ok().map(|parsed: Id| parsed.id)
+    serde_json::from_slice(line)
+        .ok()
+        .map(|parsed: Id| parsed.id)
 }
 
 /// A client request.

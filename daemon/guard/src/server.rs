@@ -127,7 +127,11 @@ impl Server {
 
     /// Queues a line for one client, if it is still connected.
     pub fn send(&mut self, client: ClientId, line: &GuardLine) {
-        if let Some(client) = self.clients.iter_mut().find(|candidate| candidate.id == client) {
+        if let Some(client) = self
+            .clients
+            .iter_mut()
+            .find(|candidate| candidate.id == client)
+        {
             client.queue(line);
         }
     }
@@ -146,7 +150,11 @@ impl Server {
 
     /// Subscribes a client to events.
     pub fn subscribe(&mut self, client: ClientId) {
-        if let Some(client) = self.clients.iter_mut().find(|candidate| candidate.id == client) {
+        if let Some(client) = self
+            .clients
+            .iter_mut()
+            .find(|candidate| candidate.id == client)
+        {
             client.is_subscribed = true;
         }
     }
@@ -167,7 +175,11 @@ impl Server {
             let is_allowed = user.is_ok_and(|user| self.allowed.contains(&user));
             if !is_allowed || self.clients.len() >= MOST_CLIENTS {
                 let uid = user.map_or_else(|_| "unknown".to_owned(), |uid| uid.to_string());
-                let reason = if is_allowed { "too many clients" } else { "access denied" };
+                let reason = if is_allowed {
+                    "too many clients"
+                } else {
+                    "access denied"
+                };
                 log_line!("rejected a connection from uid {uid}: {reason}");
                 continue;
             }
@@ -196,7 +208,10 @@ impl Client {
         self.output.push(b'\n');
         self.flush();
         if self.output.len() > OUTPUT_LIMIT {
-            log_line!("disconnecting client {}: it is not reading its replies", self.id);
+            log_line!(
+                "disconnecting client {}: it is not reading its replies",
+                self.id
+            );
             self.is_gone = true;
         }
     }

@@ -78,7 +78,10 @@ impl Locks {
             .open(&path)
             .map_err(system("open the lock file"))?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            let message = format!("another guard is listening on {}", arguments.socket.display());
+            let message = format!(
+                "another guard is listening on {}",
+                arguments.socket.display()
+            );
             return Err(Error::NotAlone(message));
         }
         let mut locks = Self {
@@ -164,9 +167,10 @@ pub fn start(arguments: Arguments) -> Result<(Guard, Server), Error> {
         privileges.oom_protection,
         privileges.timer_slack,
         privileges.cgroup,
-        privileges
-            .kill_latency
-            .map_or_else(|| "not measured".to_owned(), |latency| format!("{latency:?}"))
+        privileges.kill_latency.map_or_else(
+            || "not measured".to_owned(),
+            |latency| format!("{latency:?}")
+        )
     );
     let socket = arguments.socket.clone();
     let account = arguments.account.clone();
@@ -240,7 +244,10 @@ fn kill_earlier_groups(locks: &mut Locks, groups: Option<&Groups>, name: &str) {
         match Groups::kill_left_over(&root) {
             Ok(0) => continue,
             Ok(count) => log_line!("killed {count} left-over processes in {}", root.display()),
-            Err(error) => log_line!("could not kill left-over processes in {}: {error}", root.display()),
+            Err(error) => log_line!(
+                "could not kill left-over processes in {}: {error}",
+                root.display()
+            ),
         }
         while !Groups::is_empty(&root).unwrap_or(false) && clock::boottime_ns() < end_ns {
             std::thread::sleep(Duration::from_millis(1));

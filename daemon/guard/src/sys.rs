@@ -185,7 +185,11 @@ fn become_child(
         }
         let mut empty_set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut empty_set);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut());
+        libc::sigprocmask(
+            libc::SIG_SETMASK,
+            &raw const empty_set,
+            std::ptr::null_mut(),
+        );
         // Signals ignored by the guard's parent (nohup, for example) would otherwise stay ignored.
         for signal in 1..32 {
             libc::signal(signal, libc::SIG_DFL);
@@ -235,7 +239,9 @@ unsafe fn redirect(output: &CStr) -> Result<(), &'static str> {
             return Err("open the output file");
         }
         let mut metadata: libc::stat = std::mem::zeroed();
-        if libc::fstat(file, &raw mut metadata) != 0 || metadata.st_mode & libc::S_IFMT == libc::S_IFIFO {
+        if libc::fstat(file, &raw mut metadata) != 0
+            || metadata.st_mode & libc::S_IFMT == libc::S_IFIFO
+        {
             return Err("use the output file: it is a pipe");
         }
         if libc::dup2(file, 1) < 0 || libc::dup2(file, 2) < 0 {
@@ -336,6 +342,10 @@ unsafe fn regain_root() {
         }
         let mut empty_set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut empty_set);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut());
+        libc::sigprocmask(
+            libc::SIG_SETMASK,
+            &raw const empty_set,
+            std::ptr::null_mut(),
+        );
     }
 }

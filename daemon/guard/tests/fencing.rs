@@ -155,7 +155,8 @@ fn client_process() {
     let armed = connection
         .arm(arm(started.set_id, 1, Duration::from_secs(21)))
         .expect("armed");
-    fs::write(scratch.path("armed.new"), armed.kill_at_ns.to_string()).expect("the deadline is written");
+    fs::write(scratch.path("armed.new"), armed.kill_at_ns.to_string())
+        .expect("the deadline is written");
     fs::rename(scratch.path("armed.new"), scratch.path("armed")).expect("the file is renamed");
     loop {
         std::thread::park();

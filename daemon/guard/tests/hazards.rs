@@ -104,7 +104,11 @@ fn x25_the_guard_stays_one_thread_and_postgres_outlives_whoever_asked_for_it() {
         let parent = parent
             .rsplit_once(')')
             .and_then(|(_, rest)| rest.split_whitespace().nth(1)?.parse::<i32>().ok());
-        assert_eq!(parent, Some(guard.pid()), "the guard itself must be the parent");
+        assert_eq!(
+            parent,
+            Some(guard.pid()),
+            "the guard itself must be the parent"
+        );
         for round in 0..20 {
             std::thread::scope(|scope| {
                 scope.spawn(|| {

@@ -353,7 +353,11 @@ fn the_guard_closes_what_its_starter_leaked() {
             .map_err(|error| format!("{error:?}"))
     });
     assert!(leaked.exists());
-    assert!(!descriptors(pid).values().any(|target| target.contains("leaked")));
+    assert!(
+        !descriptors(pid)
+            .values()
+            .any(|target| target.contains("leaked"))
+    );
     for signal in ["HUP", "INT"] {
         send(pid, signal);
     }
@@ -639,7 +643,11 @@ fn the_watchdog_is_fed_by_the_lease_and_closed_when_the_set_is_empty() {
     connection
         .arm(arm(started.set_id, 1, Duration::from_secs(10)))
         .expect("answered");
-    assert_eq!(fed(), b"\0", "an unchanged deadline must not feed the watchdog");
+    assert_eq!(
+        fed(),
+        b"\0",
+        "an unchanged deadline must not feed the watchdog"
+    );
     connection
         .arm(arm(started.set_id, 1, Duration::from_secs(21)))
         .expect("armed");
@@ -710,7 +718,11 @@ fn children_of_the_postmaster_are_preferred_when_asked_for_and_nobody_else() {
     assert_eq!(niceness(pid), before);
     assert!(matches!(hasten(pid), Ok(Answer::Acknowledged)));
     assert_eq!(niceness(pid), clusterd_guard::privileges::NICE);
-    assert_eq!(niceness(postmaster), before, "other processes must keep their priority");
+    assert_eq!(
+        niceness(postmaster),
+        before,
+        "other processes must keep their priority"
+    );
     let _ = session.kill();
     let _ = session.wait();
 }

@@ -38,7 +38,10 @@ pub struct Asks {
 impl Asks {
     /// Creates a handle from a status receiver and a proposer.
     pub fn new(local_status: watch::Receiver<Arc<Board>>, propose: Arc<dyn Propose>) -> Asks {
-        Asks { board: local_status, propose }
+        Asks {
+            board: local_status,
+            propose,
+        }
     }
 
     /// Returns the latest local status without blocking.

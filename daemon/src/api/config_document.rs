@@ -109,7 +109,9 @@ impl Reader {
                 value,
                 member: member.map(str::to_owned),
             }),
-            None => self.problems.push(format!("{key}: expected a scalar value")),
+            None => self
+                .problems
+                .push(format!("{key}: expected a scalar value")),
         }
     }
 
@@ -141,9 +143,9 @@ impl Reader {
                     self.map(&path, &format!("{path}."), None, value);
                 }
                 (_, Some((_, setting))) if role == PATRONI => self.lines(&path, setting, value),
-                _ => self
-                    .problems
-                    .push(format!("{path}: unknown key, expected parameters, hba or ident")),
+                _ => self.problems.push(format!(
+                    "{path}: unknown key, expected parameters, hba or ident"
+                )),
             }
         }
     }
@@ -189,7 +191,10 @@ impl Reader {
         };
         let known = ["host", "port", "primary_slot_name"];
         for part in parts.keys().filter(|part| !known.contains(&part.as_str())) {
-            let text = format!("{key}.{part}: unknown key, expected one of {}", known.join(", "));
+            let text = format!(
+                "{key}.{part}: unknown key, expected one of {}",
+                known.join(", ")
+            );
             self.problems.push(text);
         }
         let part = |name: &str| parts.get(name).and_then(text).unwrap_or_default();
@@ -224,8 +229,7 @@ impl Reader {
     }
 
     fn misplaced(&mut self, path: &str) {
-        self.problems
-            .push(format!("{path}: expected an object"));
+        self.problems.push(format!("{path}: expected an object"));
     }
 }
 
@@ -289,7 +293,9 @@ mod tests {
         let settings = read(json!({
             "postgresql": {"pg_hba": ["local all all peer", "host all all all reject"], "pg_ident": null},
         }));
-        let rows = settings.expect("valid settings").access_of(Role::Primary, true);
+        let rows = settings
+            .expect("valid settings")
+            .access_of(Role::Primary, true);
         let keys: Vec<&str> = rows.iter().map(|(key, _)| key.as_str()).collect();
         assert_eq!(keys, ["hba.10", "hba.20"]);
     }

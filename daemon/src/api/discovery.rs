@@ -29,7 +29,10 @@ pub struct DiscoveryService {
 impl DiscoveryService {
     /// Creates the service.
     pub fn new(cluster: Asks, lease: Arc<dyn LeaseView>) -> DiscoveryService {
-        DiscoveryService { asks: cluster, lease }
+        DiscoveryService {
+            asks: cluster,
+            lease,
+        }
     }
 }
 

@@ -60,7 +60,10 @@ pub fn status(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Va
         put("pending_restart", json!(true));
         put("pending_restart_reason", reasons(own.pending_restart()));
     }
-    if let Some(schedule) = local_status.state.scheduled(&Slot::Restart(local_status.me.clone())) {
+    if let Some(schedule) = local_status
+        .state
+        .scheduled(&Slot::Restart(local_status.me.clone()))
+    {
         put("scheduled_restart", scheduled_restart(schedule));
     }
     if local_status.state.granted().is_none() && local_status.state.leader_of_standbys().is_none() {
@@ -71,7 +74,10 @@ pub fn status(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Va
     if !health.tags.is_empty() {
         put("tags", json!(health.tags));
     }
-    if let Some(identifier) = own.system_identifier.or(local_status.state.system_identifier) {
+    if let Some(identifier) = own
+        .system_identifier
+        .or(local_status.state.system_identifier)
+    {
         put("database_system_identifier", json!(identifier.to_string()));
     }
     put(
@@ -281,7 +287,10 @@ fn member(local_status: &Board, facts: &Facts<'_>, is_https: bool) -> Value {
         body["pending_restart"] = json!(true);
         body["pending_restart_reason"] = reasons(facts.pending());
     }
-    if let Some(schedule) = local_status.state.scheduled(&Slot::Restart(facts.name.clone())) {
+    if let Some(schedule) = local_status
+        .state
+        .scheduled(&Slot::Restart(facts.name.clone()))
+    {
         body["scheduled_restart"] = scheduled_restart(schedule);
     }
     if facts.role != Role::Primary {

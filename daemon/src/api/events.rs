@@ -29,7 +29,8 @@ const WAITING: usize = 64;
 const SLOW_AFTER: Duration = Duration::from_secs(10);
 
 /// The error returned when the subscriber limit is reached.
-const FULL: &str = "this member has reached its limit of 64 event subscribers; try another member or retry later";
+const FULL: &str =
+    "this member has reached its limit of 64 event subscribers; try another member or retry later";
 
 /// The actor recorded for automatic actions.
 const CLUSTER: &str = "cluster";
@@ -67,7 +68,10 @@ impl Followers {
 
     /// Overrides the timeout after which a slow subscriber is disconnected.
     pub fn with_patience(self, send_timeout: Duration) -> Followers {
-        Followers { slow_after: send_timeout, ..self }
+        Followers {
+            slow_after: send_timeout,
+            ..self
+        }
     }
 
     /// Streams the events starting at `from`, followed by future events unless `stops_at_end` is
@@ -143,7 +147,9 @@ impl Teller {
 /// Returns the index that precedes the last `count` entries.
 fn begin(history: &[HistoryEntry], count: usize) -> u64 {
     let first = history.len().saturating_sub(count);
-    let before = first.checked_sub(1).and_then(|position| history.get(position));
+    let before = first
+        .checked_sub(1)
+        .and_then(|position| history.get(position));
     before.map_or(0, |entry| entry.index)
 }
 

@@ -32,6 +32,8 @@ pub(super) fn server_sent(
             Err(reason) => named("dropped", json!({ "why": reason })),
         })
     });
-    let keep_alive = sse::KeepAlive::new().interval(KEEP_ALIVE_INTERVAL).text("alive");
+    let keep_alive = sse::KeepAlive::new()
+        .interval(KEEP_ALIVE_INTERVAL)
+        .text("alive");
     sse::Sse::new(lines).keep_alive(keep_alive)
 }

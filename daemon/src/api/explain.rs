@@ -33,13 +33,15 @@ fn line(code: &str, text: impl Into<String>) -> Line {
 pub fn member(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
     let mut lines: Vec<Line> = heard(status, member_status).into_iter().collect();
     if member_status.role() == v1::Role::Witness {
-        lines.push(line("witness", "is a witness: it votes but runs no PostgreSQL"));
+        lines.push(line(
+            "witness",
+            "is a witness: it votes but runs no PostgreSQL",
+        ));
         return lines;
     }
-    let holds = status
-        .reign
-        .as_ref()
-        .is_some_and(|epoch_state| epoch_state.holder == member_status.name && epoch_state.phase == "granted");
+    let holds = status.reign.as_ref().is_some_and(|epoch_state| {
+        epoch_state.holder == member_status.name && epoch_state.phase == "granted"
+    });
     if holds {
         lines.extend(holder(status, member_status));
     } else {
@@ -48,7 +50,8 @@ pub fn member(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line
     }
     lines.extend(waits(status, member_status));
     // The last decision of an unreachable member is stale.
-    if lines.first().is_none_or(|line| line.code != NOT_HEARD) && !member_status.verdict.is_empty() {
+    if lines.first().is_none_or(|line| line.code != NOT_HEARD) && !member_status.verdict.is_empty()
+    {
         lines.push(line(
             "does",
             format!("last local decision: {}", member_status.verdict),
@@ -77,7 +80,10 @@ fn heard(status: &v1::Status, member_status: &v1::MemberStatus) -> Option<Line> 
     match member_status.report_age_ms {
         None => Some(line(
             NOT_HEARD,
-            format!("{} has never been seen by {}", member_status.name, status.answered_by),
+            format!(
+                "{} has never been seen by {}",
+                member_status.name, status.answered_by
+            ),
         )),
         Some(age) if age > status.lease_ms => Some(line(
             NOT_HEARD,
@@ -94,12 +100,17 @@ fn heard(status: &v1::Status, member_status: &v1::MemberStatus) -> Option<Line> 
 /// Explains whether the holder of the current epoch accepts writes, and if not, why.
 fn holder(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
     let epoch = status.epoch;
-    let is_activated = status.reign.as_ref().is_some_and(|epoch_state| epoch_state.is_activated);
+    let is_activated = status
+        .reign
+        .as_ref()
+        .is_some_and(|epoch_state| epoch_state.is_activated);
     let mut lines = vec![match (status.primary == member_status.name, is_activated) {
         (true, _) => line("is-primary", format!("is the primary of epoch {epoch}")),
         (false, false) => line(
             "not-open",
-            format!("was granted epoch {epoch} but accepts no clients until the epoch is activated"),
+            format!(
+                "was granted epoch {epoch} but accepts no clients until the epoch is activated"
+            ),
         ),
         (false, true) => line(
             "not-serving",
@@ -109,8 +120,15 @@ fn holder(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
             ),
         ),
     }];
-    if status.confirming.as_ref().is_some_and(|sync_status| sync_status.writes_wait) {
-        lines.push(line("writes-wait", "commits are waiting for synchronous standbys"));
+    if status
+        .confirming
+        .as_ref()
+        .is_some_and(|sync_status| sync_status.writes_wait)
+    {
+        lines.push(line(
+            "writes-wait",
+            "commits are waiting for synchronous standbys",
+        ));
     }
     lines
 }
@@ -121,7 +139,9 @@ fn promotable(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
         .iter()
         .filter(|candidate| candidate.is_eligible)
         .collect();
-    let rank = eligible.iter().position(|other| other.member == member_status.name);
+    let rank = eligible
+        .iter()
+        .position(|other| other.member == member_status.name);
     if let Some(rank) = rank {
         let text = match rank {
             0 => "is the first failover candidate".to_owned(),
@@ -135,19 +155,28 @@ fn promotable(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
         };
         return line("candidate", text);
     }
-    let ineligible = status.candidates.iter().find(|other| other.member == member_status.name);
+    let ineligible = status
+        .candidates
+        .iter()
+        .find(|other| other.member == member_status.name);
     let reasons = match ineligible.map(|other| &other.reasons[..]) {
         Some(reasons) if !reasons.is_empty() => reasons.join("; "),
         Some(_) | None => "the state of its data directory is unknown".to_owned(),
     };
-    line("no-candidate", format!("is not a failover candidate: {reasons}"))
+    line(
+        "no-candidate",
+        format!("is not a failover candidate: {reasons}"),
+    )
 }
 
 fn confirms(status: &v1::Status, member_status: &v1::MemberStatus) -> Line {
     if member_status.confirms {
         return line("confirms", "is a synchronous standby");
     }
-    let reason = match (status.mode.as_str(), member_status.why_not_confirming.as_str()) {
+    let reason = match (
+        status.mode.as_str(),
+        member_status.why_not_confirming.as_str(),
+    ) {
         ("async", "") => "the replication mode is async",
         (_, "") => "it is not in any synchronous quorum",
         (_, reason) => reason,
@@ -175,7 +204,11 @@ fn waits(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
     }
     // Parameter names only, because the web UI is unauthenticated.
     if !member_status.pending.is_empty() {
-        let names: Vec<&str> = member_status.pending.iter().map(|parameter| parameter.name.as_str()).collect();
+        let names: Vec<&str> = member_status
+            .pending
+            .iter()
+            .map(|parameter| parameter.name.as_str())
+            .collect();
         lines.push(line(
             "pending-restart",
             format!("has a pending restart: {}", names.join(", ")),
@@ -211,7 +244,9 @@ fn waits(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line> {
     let concerns = |request: &&v1::Request| {
         let step = request.step();
         let is_open = step != v1::RequestStep::Done && step != v1::RequestStep::Failed;
-        is_open && (request.to == member_status.name || asked_of(request) == Some(member_status.name.as_str()))
+        is_open
+            && (request.to == member_status.name
+                || asked_of(request) == Some(member_status.name.as_str()))
     };
     for request in status.requests.iter().filter(concerns) {
         lines.push(line(
@@ -229,7 +264,12 @@ fn callbacks(status: &v1::Status, member_status: &v1::MemberStatus) -> Vec<Line>
         .iter()
         .filter(|_| status.answered_by == member_status.name);
     let failed = own.filter(|verdict| verdict.code == "callback-failed");
-    let lines = failed.map(|verdict| line("callback-failed", format!("{} {}", verdict.rule, verdict.text)));
+    let lines = failed.map(|verdict| {
+        line(
+            "callback-failed",
+            format!("{} {}", verdict.rule, verdict.text),
+        )
+    });
     lines.collect()
 }
 

@@ -74,7 +74,9 @@ impl Health {
             _ => (false, 0, 0),
         };
         let sync = topology::sync_role(&local_status.state, &local_status.me, own.incarnation);
-        let tags = local_status.state.tags_in_force(&local_status.me, &own.tags);
+        let tags = local_status
+            .state
+            .tags_in_force(&local_status.me, &own.tags);
         Health {
             serves_as_primary: local_status.serves_as_primary(lease),
             is_standby_leader: is_standby
@@ -192,7 +194,9 @@ pub fn is_alive(local_status: &Board, now: Moment) -> bool {
     };
     let limit = limit.max(Duration::from_secs(10));
     let has_formed = local_status.state.identity.is_some();
-    !has_formed || local_status.state.pause.is_some() || now.since(local_status.refreshed_at) <= limit
+    !has_formed
+        || local_status.state.pause.is_some()
+        || now.since(local_status.refreshed_at) <= limit
 }
 
 /// Returns the tags as Patroni shows them: built-in tags only when set, custom tags always.

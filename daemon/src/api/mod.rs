@@ -137,7 +137,9 @@ pub enum Error {
 
 fn cause(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "the port is in use by another clusterd or another process".into(),
+        io::ErrorKind::AddrInUse => {
+            "the port is in use by another clusterd or another process".into()
+        }
         io::ErrorKind::AddrNotAvailable => "the address is not assigned to this host".into(),
         io::ErrorKind::PermissionDenied => {
             "permission denied: ports below 1024 require privileges".into()
@@ -317,7 +319,9 @@ async fn serve_grpc(
             discovery::DiscoveryService::new(cluster.clone(), Arc::clone(&deps.lease)),
         ))
         .add_service(v1::events_server::EventsServer::new(
-            events_service::EventsService { followers: subscribers },
+            events_service::EventsService {
+                followers: subscribers,
+            },
         ))
         .add_service(v1::peer_server::PeerServer::new(peer::PeerService::new(
             cluster.clone(),

@@ -37,7 +37,8 @@ impl PeerService {
         header: Option<&v1::PeerHeader>,
         method: &str,
     ) -> Result<MemberName, Status> {
-        let header = header.ok_or_else(|| Status::invalid_argument("the peer header is missing"))?;
+        let header =
+            header.ok_or_else(|| Status::invalid_argument("the peer header is missing"))?;
         let proof = request
             .metadata()
             .get(PROOF_KEY)
@@ -102,7 +103,9 @@ impl v1::peer_server::Peer for PeerService {
         }
         let answer = match self.backend.report(report).await {
             Ok(view) => v1::report_reply::Answer::View(wire::encode_view(&view)),
-            Err(not_leader) => v1::report_reply::Answer::NotLeader(wire::encode_not_leader(&not_leader)),
+            Err(not_leader) => {
+                v1::report_reply::Answer::NotLeader(wire::encode_not_leader(&not_leader))
+            }
         };
         Ok(Response::new(v1::ReportReply {
             answer: Some(answer),

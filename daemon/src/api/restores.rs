@@ -14,9 +14,9 @@ use cluster_proto::v1::restore_target::Target;
 use jiff::Timestamp;
 use tonic::{Request, Response, Status};
 
-use super::backup_control::RestoreControl;
 use super::admin::{authorize, not_proposed};
 use super::asks::{Asks, new_request_id};
+use super::backup_control::RestoreControl;
 use crate::board::{Board, LeaseView};
 use crate::secret::AdminToken;
 
@@ -40,7 +40,9 @@ pub struct RestoreService {
 fn target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, String> {
     let params = params.and_then(|target| target.target.as_ref());
     Ok(match params {
-        None | Some(Target::Latest(false)) => return Err("a recovery target is required".to_owned()),
+        None | Some(Target::Latest(false)) => {
+            return Err("a recovery target is required".to_owned());
+        }
         Some(Target::Latest(true)) => RestoreTarget::Latest,
         Some(Target::Time(text)) => {
             let at = cluster_backup::time::parse(text).map_err(|error| error.to_string())?;
@@ -71,11 +73,16 @@ fn stage(local_status: &Board, restore: &Restore) -> (&'static str, String) {
         true => Some(&local_status.own),
         false => local_status.reports.get(member).map(|seen| &seen.report),
     };
-    let verdict = || report.map(|report| report.verdict.clone()).unwrap_or_default();
+    let verdict = || {
+        report
+            .map(|report| report.verdict.clone())
+            .unwrap_or_default()
+    };
     match &restore.stage {
         RestoreStage::Copying => {
             let progress = report.and_then(|report| report.health.restoring.clone());
-            let text = progress.unwrap_or_else(|| format!("{member} is starting to restore the backup"));
+            let text =
+                progress.unwrap_or_else(|| format!("{member} is starting to restore the backup"));
             ("copying", text)
         }
         RestoreStage::Copied(_) => ("turning", "stopping the current primary".to_owned()),
@@ -93,7 +100,10 @@ fn stage(local_status: &Board, restore: &Restore) -> (&'static str, String) {
              become the primary";
             ("undoing", text.to_owned())
         }
-        RestoreStage::Undone => ("undone", "the cluster has reverted to the pre-restore data".to_owned()),
+        RestoreStage::Undone => (
+            "undone",
+            "the cluster has reverted to the pre-restore data".to_owned(),
+        ),
         RestoreStage::Confirmed => ("confirmed", "the pre-restore data is discarded".to_owned()),
         RestoreStage::Failed { why: reason } => ("failed", reason.clone()),
     }
@@ -126,8 +136,12 @@ fn message(local_status: &Board, restore: &Restore) -> v1::Restore {
         at_unix_ms: restore.at_unix_ms,
         stage: stage.to_owned(),
         text,
-        backup: copy.map(|restored| restored.backup.clone()).unwrap_or_default(),
-        end: copy.map(|restored| restored.end.to_string()).unwrap_or_default(),
+        backup: copy
+            .map(|restored| restored.backup.clone())
+            .unwrap_or_default(),
+        end: copy
+            .map(|restored| restored.end.to_string())
+            .unwrap_or_default(),
         timeline: copy.map_or(0, |restored| restored.timeline.0),
         newest_commit_unix_ms: copy.and_then(|restored| restored.newest_commit_unix_ms),
         keep_aside,
@@ -182,7 +196,8 @@ impl RestoreService {
              restore confirm`"
                 .to_owned(),
             "the cluster stays available until the backup is restored; then sessions are \
-             terminated and writes pause for a few seconds".to_owned(),
+             terminated and writes pause for a few seconds"
+                .to_owned(),
         ];
         for (name, seen) in local_status.reports.iter() {
             let free = seen.report.health.free_bytes;
@@ -252,7 +267,13 @@ impl v1::restores_server::Restores for RestoreService {
             by: params.by,
         };
         let restore_request = Box::new(restore_request);
-        let result = self.asks.propose(Command::BeginRestore { id, wish: restore_request }).await;
+        let result = self
+            .asks
+            .propose(Command::BeginRestore {
+                id,
+                wish: restore_request,
+            })
+            .await;
         result.map_err(not_proposed)?;
         let local_status = self.asks.board();
         Ok(Response::new(of(&local_status).unwrap_or_default()))

@@ -38,7 +38,8 @@ impl v1::scrubs_server::Scrubs for ScrubService {
             .propose(Command::RequestScrub { by })
             .await
             .map_err(not_proposed)?;
-        let applied = local_status.wait_for(|local_status| local_status.state.integrity.requested > before);
+        let applied =
+            local_status.wait_for(|local_status| local_status.state.integrity.requested > before);
         let index = match tokio::time::timeout(APPLY_LIMIT, applied).await {
             Ok(Ok(local_status)) => local_status.state.integrity.requested,
             _ => None,

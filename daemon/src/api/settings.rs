@@ -139,12 +139,18 @@ fn read(state: &ClusterState, update: &Wish) -> (SettingsChange, Vec<String>) {
             if let Some(found) = revisions.find(|entry| entry.revision == *revision) {
                 return (SettingsChange::to(found.settings.clone()), Vec::new());
             }
-            let all = state.settings_log.iter().map(|entry| entry.revision.to_string());
+            let all = state
+                .settings_log
+                .iter()
+                .map(|entry| entry.revision.to_string());
             let all: Vec<String> = all.collect();
             let text = if all.is_empty() {
                 "revision: the settings have never been changed".to_owned()
             } else {
-                format!("revision: {revision} is not in the settings history (available: {})", all.join(", "))
+                format!(
+                    "revision: {revision} is not in the settings history (available: {})",
+                    all.join(", ")
+                )
             };
             (SettingsChange::default(), vec![text])
         }
@@ -170,7 +176,8 @@ pub async fn carry_out(cluster: &Asks, planned: &Planned, by: &str) -> Result<()
     cluster.propose(command).await?;
     if !planned.changes.is_empty() {
         let mut local_status = cluster.receiver();
-        let applied = local_status.wait_for(|local_status| local_status.state.settings_revision() > before);
+        let applied =
+            local_status.wait_for(|local_status| local_status.state.settings_revision() > before);
         // The change is committed even if this times out.
         let _ = tokio::time::timeout(SEEN_LIMIT, applied).await;
     }
@@ -219,21 +226,28 @@ fn notes(local_status: &Board, now: Moment, next: &Settings) -> Vec<String> {
     let wanted = u64::from(next.wanted_k());
     if available < wanted {
         let consequence = match next.mode {
-            Mode::Strict if available < u64::from(next.k_min) => "writes will block until more are available",
+            Mode::Strict if available < u64::from(next.k_min) => {
+                "writes will block until more are available"
+            }
             Mode::Strict | Mode::Sync | Mode::Async => "the available ones will be used for now",
         };
         notes.push(format!(
             "{wanted} synchronous standbys requested, {available} currently available: {consequence}"
         ));
     }
-    notes
-        .push("the synchronous quorum changes in steps; `clusterctl status` shows the progress".to_owned());
+    notes.push(
+        "the synchronous quorum changes in steps; `clusterctl status` shows the progress"
+            .to_owned(),
+    );
     notes
 }
 
 /// Counts the reachable standbys that may be synchronous under `next`.
 fn able(local_status: &Board, now: Moment, next: &Settings) -> u64 {
-    let holder = local_status.state.granted().map(|epoch_state| &epoch_state.holder);
+    let holder = local_status
+        .state
+        .granted()
+        .map(|epoch_state| &epoch_state.holder);
     let is_eligible = |name: &cluster_core::model::MemberName| {
         let member = local_status.state.members.get(name);
         member.is_some_and(|member| match next.members.get(name) {

@@ -24,8 +24,12 @@ pub fn of(local_status: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight
     let confirming = local_status.look(now, decide::confirming);
     let lease_left = lease_left(local_status, lease, &all);
     v1::Status {
-        cluster: identity.map(|identity| identity.name.to_string()).unwrap_or_default(),
-        cluster_id: identity.map(|identity| identity.id.to_string()).unwrap_or_default(),
+        cluster: identity
+            .map(|identity| identity.name.to_string())
+            .unwrap_or_default(),
+        cluster_id: identity
+            .map(|identity| identity.id.to_string())
+            .unwrap_or_default(),
         generation: identity.map_or(0, |identity| identity.generation.0),
         system_identifier: state.system_identifier.unwrap_or(0),
         answered_by: local_status.me.to_string(),
@@ -73,7 +77,10 @@ pub fn of(local_status: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight
             .map(ToString::to_string)
             .unwrap_or_default(),
         last_failover_ms: local_status.last_failover.map(wire::millis),
-        blocked: local_status.look(now, decide::blocked).as_ref().map(wire::blocked),
+        blocked: local_status
+            .look(now, decide::blocked)
+            .as_ref()
+            .map(wire::blocked),
         confirming: Some(wire::confirming(&confirming, state.settings.mode)),
         backups: wire::scheduled_runs(state, RunKind::Backup),
         verifications: wire::scheduled_runs(state, RunKind::Verify),
@@ -85,7 +92,11 @@ pub fn of(local_status: &Board, lease: &dyn LeaseView, foresight: &dyn Foresight
             .standby_cluster
             .as_ref()
             .map(ToString::to_string),
-        joiners: local_status.joiners.iter().map(|applicant| joiner(local_status, applicant)).collect(),
+        joiners: local_status
+            .joiners
+            .iter()
+            .map(|applicant| joiner(local_status, applicant))
+            .collect(),
         fence_in_ms: lease_left
             .map(|left| left.saturating_sub(wire::millis(local_status.times.stop_soft))),
     }
@@ -211,7 +222,9 @@ fn lease_left(local_status: &Board, lease: &dyn LeaseView, members: &[Facts<'_>]
         let left = holder.valid_until.since(lease.now());
         return (holder.epoch == epoch_state.epoch).then(|| wire::millis(left));
     }
-    let facts = members.iter().find(|facts| *facts.name == epoch_state.holder)?;
+    let facts = members
+        .iter()
+        .find(|facts| *facts.name == epoch_state.holder)?;
     let left = facts.report?.lease_left_ms?;
     Some(left.saturating_sub(wire::millis(facts.age?)))
 }
@@ -275,7 +288,9 @@ pub fn receive_delay(local_status: &Board, name: &MemberName) -> Option<u64> {
     };
     let standbys = report.sync.as_ref()?.standbys.iter();
     let mut standbys = standbys.filter(|standby| standby.member == *name && standby.is_connected);
-    standbys.next().map(|standby| standby.late_for_ms.unwrap_or(0))
+    standbys
+        .next()
+        .map(|standby| standby.late_for_ms.unwrap_or(0))
 }
 
 /// Returns the replay delay that this standby reports, in milliseconds.
@@ -337,7 +352,9 @@ fn member(local_status: &Board, facts: &Facts<'_>, confirming: &Confirming) -> v
             .map(|report| report.version.clone())
             .unwrap_or_default(),
         server_version: report.and_then(|report| report.server_version),
-        incarnation: incarnation.map(|incarnation| incarnation.to_string()).unwrap_or_default(),
+        incarnation: incarnation
+            .map(|incarnation| incarnation.to_string())
+            .unwrap_or_default(),
         is_raft_leader: local_status.raft.leader == Some(facts.member.node),
         is_voter: local_status.raft.voters.contains(&facts.member.node),
         follows_epoch,

@@ -162,7 +162,11 @@ fn role(
 
 /// Returns a standby's role in the activated synchronous quorum. A quorum that is only proposed
 /// guarantees nothing yet.
-pub fn sync_role(state: &ClusterState, name: &MemberName, incarnation: Option<Incarnation>) -> Role {
+pub fn sync_role(
+    state: &ClusterState,
+    name: &MemberName,
+    incarnation: Option<Incarnation>,
+) -> Role {
     let Some(quorum) = state.activated_rule().filter(|quorum| quorum.k > 0) else {
         return Role::Standby;
     };
@@ -268,8 +272,14 @@ pub fn is_streaming(report: &MemberReport) -> bool {
 
 /// Returns the member that accepts writes: its epoch is granted and activated, and a fresh report
 /// shows it as a primary.
-pub fn open_primary<'a, 'b>(local_status: &Board, members: &'b [Facts<'a>]) -> Option<&'b Facts<'a>> {
-    let epoch_state = local_status.state.granted().filter(|epoch_state| epoch_state.is_activated)?;
+pub fn open_primary<'a, 'b>(
+    local_status: &Board,
+    members: &'b [Facts<'a>],
+) -> Option<&'b Facts<'a>> {
+    let epoch_state = local_status
+        .state
+        .granted()
+        .filter(|epoch_state| epoch_state.is_activated)?;
     members.iter().find(|facts| {
         *facts.name == epoch_state.holder
             && facts.is_fresh
@@ -353,7 +363,8 @@ impl Voters {
         }
         Ok(match self.total {
             0 => "the cluster has not formed yet".to_owned(),
-            1 => "this is the only voter; the cluster state cannot change until it is back".to_owned(),
+            1 => "this is the only voter; the cluster state cannot change until it is back"
+                .to_owned(),
             _ => "all other voters are up".to_owned(),
         })
     }
@@ -390,7 +401,10 @@ pub fn dsn(local_status: &Board, now: Moment, role: DsnRole) -> Option<String> {
         .collect();
     endpoints.sort_by_key(|(name, _, _)| (Some(*name) != primary, *name));
     let hosts: Vec<&str> = endpoints.iter().map(|(_, host, _)| host.as_str()).collect();
-    let ports: Vec<String> = endpoints.iter().map(|(_, _, port)| port.to_string()).collect();
+    let ports: Vec<String> = endpoints
+        .iter()
+        .map(|(_, _, port)| port.to_string())
+        .collect();
     let attributes = match role {
         DsnRole::Any => " target_session_attrs=read-write",
         DsnRole::Primary => "",

@@ -79,12 +79,8 @@ fn parse(endpoint: Endpoint, body: &[u8]) -> Result<Map<String, Value>, Answer> 
     if body.iter().all(u8::is_ascii_whitespace) && !endpoint.needs_body() {
         return Ok(Map::new());
     }
-    serde_json::from_slice::<Map<String, Value>>(body).map_err(|_| {
-        refused(
-            StatusCode::BAD_REQUEST,
-            "invalid JSON: expected an object",
-        )
-    })
+    serde_json::from_slice::<Map<String, Value>>(body)
+        .map_err(|_| refused(StatusCode::BAD_REQUEST, "invalid JSON: expected an object"))
 }
 
 pub(super) fn refused(code: StatusCode, text: &str) -> Answer {
@@ -143,16 +139,26 @@ async fn switchover(
     if candidate == Some(leader) {
         return Err(bad("Switchover target and source are the same"));
     }
-    let holder = local_status.state.granted().map(|epoch_state| epoch_state.holder.clone());
+    let holder = local_status
+        .state
+        .granted()
+        .map(|epoch_state| epoch_state.holder.clone());
     if holder.as_ref().map(MemberName::as_str) != Some(leader) {
         return Err(refused(
             StatusCode::PRECONDITION_FAILED,
             "leader name does not match",
         ));
     }
-    let to = candidate.map(|name| existing(&local_status, name)).transpose()?;
+    let to = candidate
+        .map(|name| existing(&local_status, name))
+        .transpose()?;
     check_candidates("switchover", &local_status, foresight, to.as_ref())?;
-    let outcome = ask(cluster, RequestKind::Switchover { to: to.clone() }, MOVE_LIMIT).await?;
+    let outcome = ask(
+        cluster,
+        RequestKind::Switchover { to: to.clone() },
+        MOVE_LIMIT,
+    )
+    .await?;
     moved("Switchover", "switched over", cluster, to, outcome)
 }
 
@@ -181,7 +187,12 @@ async fn failover(
             "failover is not possible: no good candidates have been found",
         ));
     }
-    let outcome = ask(cluster, RequestKind::Failover { to: to.clone() }, MOVE_LIMIT).await?;
+    let outcome = ask(
+        cluster,
+        RequestKind::Failover { to: to.clone() },
+        MOVE_LIMIT,
+    )
+    .await?;
     moved("Failover", "failed over", cluster, Some(to), outcome)
 }
 
@@ -207,9 +218,12 @@ fn check_candidates(
     if local_status.state.databases().count() < 2 {
         return fail("cluster does not have members except leader");
     }
-    let good = foresight.candidates(local_status).into_iter().any(|candidate| {
-        candidate.reasons.is_empty() && to.is_none_or(|to| *to == candidate.member)
-    });
+    let good = foresight
+        .candidates(local_status)
+        .into_iter()
+        .any(|candidate| {
+            candidate.reasons.is_empty() && to.is_none_or(|to| *to == candidate.member)
+        });
     if good {
         Ok(())
     } else {
@@ -340,7 +354,10 @@ async fn ask(cluster: &Asks, kind: RequestKind, limit: Duration) -> Result<Endin
     Ok(cluster.ended(&id, limit).await)
 }
 
-async fn record(cluster: &Asks, kind: RequestKind) -> Result<cluster_core::model::RequestId, Answer> {
+async fn record(
+    cluster: &Asks,
+    kind: RequestKind,
+) -> Result<cluster_core::model::RequestId, Answer> {
     let id = new_request_id();
     let verb = kind.verb();
     let command = Command::Ask {

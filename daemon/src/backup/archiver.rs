@@ -31,7 +31,11 @@ pub fn command(program: &Path, socket: &Path, repository: &str) -> String {
         true => " --with pgbackrest",
         false => "",
     };
-    format!("{} push --socket {}{suffix} %f", word(program), word(socket))
+    format!(
+        "{} push --socket {}{suffix} %f",
+        word(program),
+        word(socket)
+    )
 }
 
 /// The task that archives WAL files.

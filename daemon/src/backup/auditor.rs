@@ -73,7 +73,11 @@ impl Auditor {
         let now = unix_ms();
         let interval = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
         let last_audit = [self.own(), status.audit().map(|(_, audit)| audit)];
-        let last_audit = last_audit.iter().flatten().map(|audit| audit.looked_unix_ms).max();
+        let last_audit = last_audit
+            .iter()
+            .flatten()
+            .map(|audit| audit.looked_unix_ms)
+            .max();
         // Clocks differ between hosts, so an audit time in the future counts by its distance from
         // now.
         let is_due = last_audit.is_none_or(|at| now.abs_diff(at) >= interval);
@@ -95,7 +99,8 @@ impl Auditor {
         };
         match found {
             Ok(found) => {
-                let missing = |audit: &ArchiveAudit| audit.found.as_ref().map_or(0, |audit| audit.missing);
+                let missing =
+                    |audit: &ArchiveAudit| audit.found.as_ref().map_or(0, |audit| audit.missing);
                 if found.missing > 0 && missing(&before) != found.missing {
                     let names = found.names.join(", ");
                     let missing = found.missing;

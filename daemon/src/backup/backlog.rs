@@ -32,7 +32,11 @@ impl Sender {
     pub async fn send(&self, name: &WalName) -> Result<Put, Error> {
         let path = self.directory.join(name.as_str());
         let pushed = wal::push(&self.repository, self.database, self.epoch, name, &path).await?;
-        tracing::debug!(name = name.as_str(), is_new = matches!(pushed, Put::Stored), "archived a WAL file");
+        tracing::debug!(
+            name = name.as_str(),
+            is_new = matches!(pushed, Put::Stored),
+            "archived a WAL file"
+        );
         Ok(pushed)
     }
 }
@@ -70,7 +74,8 @@ impl Backlog {
         next.retain(|file| !self.under_way.contains_key(file) && !self.sent().contains(file));
         next.truncate(MOST - self.under_way.len());
         for name in next {
-            let (uploader, sent, permits) = (uploader.clone(), self.sent.clone(), self.turns.clone());
+            let (uploader, sent, permits) =
+                (uploader.clone(), self.sent.clone(), self.turns.clone());
             let file_name = name.clone();
             let task = tokio::spawn(async move {
                 let _permit = permits.acquire().await;

@@ -45,7 +45,10 @@ impl Tidings {
         let gone = known.iter().filter(|backup| !is_listed(&backup.id));
         let gone = gone.map(|backup| backup.id.clone()).collect();
         let newest = listed.len().saturating_sub(BACKUPS_KEPT);
-        let stored = listed.iter().skip(newest).filter(|backup| !known.contains(backup));
+        let stored = listed
+            .iter()
+            .skip(newest)
+            .filter(|backup| !known.contains(backup));
         let stored = stored.cloned().collect();
         self.add(Change { stored, gone });
     }

@@ -84,7 +84,9 @@ impl Copier {
     fn tell(&self, to: &CopyTo, failure: Option<String>) {
         let now = u64::try_from(now_unix_ms()).unwrap_or(0);
         self.told.send_modify(|all| {
-            let before = all.iter().position(|mirror| mirror.repository == to.repository);
+            let before = all
+                .iter()
+                .position(|mirror| mirror.repository == to.repository);
             let before = before.map(|index| all.remove(index));
             let previous_failure = before.as_ref().and_then(|mirror| mirror.failure.as_ref());
             if let Some(error) = &failure

@@ -117,8 +117,8 @@ struct Pending {
 impl Pending {
     fn read(directory: &Path, timeline: TimelineId) -> Result<Pending> {
         let mut names = BTreeSet::new();
-        for entry in
-            fs::read_dir(directory).with_context(|| format!("could not list {}", directory.display()))?
+        for entry in fs::read_dir(directory)
+            .with_context(|| format!("could not list {}", directory.display()))?
         {
             names.extend(WalName::parse(&entry?.file_name().to_string_lossy()));
         }

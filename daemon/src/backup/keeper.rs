@@ -86,7 +86,11 @@ impl Keeper {
                 }
                 Some(error) => {
                     let job = kind.word();
-                    tracing::warn!(job, error, "could not report the outcome of a scheduled job; will retry");
+                    tracing::warn!(
+                        job,
+                        error,
+                        "could not report the outcome of a scheduled job; will retry"
+                    );
                     tokio::time::sleep(AGAIN).await;
                 }
             }

@@ -62,7 +62,10 @@ fn require_own(state: &ClusterState, repository: &str) -> Result<(), String> {
     let Some(origin) = &state.origin else {
         return Ok(());
     };
-    let mut foreign = origin.repositories.iter().map(|location| normalize(location));
+    let mut foreign = origin
+        .repositories
+        .iter()
+        .map(|location| normalize(location));
     match foreign.any(|location| location == normalize(repository)) {
         false => Ok(()),
         true => Err(format!(
@@ -137,7 +140,10 @@ pub fn start(context: Place, shutdown: watch::Receiver<bool>) -> anyhow::Result<
         told: report,
         known: Mutex::default(),
     });
-    runtime.spawn(final_wal::run(Arc::clone(&verifier), context.durable.clone()));
+    runtime.spawn(final_wal::run(
+        Arc::clone(&verifier),
+        context.durable.clone(),
+    ));
     let archiver = Archiver {
         teller: Arc::clone(&progress),
         shelf: Arc::clone(&verifier),

@@ -226,8 +226,13 @@ async fn run(command: &mut Command, limit: Duration) -> Result<Output, String> {
     let result = tokio::time::timeout(limit, child.wait_with_output()).await;
     drop(stdin);
     match result {
-        Ok(result) => result.map_err(|error| format!("could not wait for clusterd-backup: {error}")),
-        Err(_) => Err(format!("clusterd-backup did not finish within {} s", limit.as_secs())),
+        Ok(result) => {
+            result.map_err(|error| format!("could not wait for clusterd-backup: {error}"))
+        }
+        Err(_) => Err(format!(
+            "clusterd-backup did not finish within {} s",
+            limit.as_secs()
+        )),
     }
 }
 
@@ -245,7 +250,9 @@ fn findings(survey: Survey) -> AuditFindings {
         at_unix_ms: unix_ms(now_unix_ms()),
         backups: survey.backups as u64,
         segments: survey.segments as u64,
-        first: survey.first.map(|first| (first.backup, unix_ms(first.at_unix_ms))),
+        first: survey
+            .first
+            .map(|first| (first.backup, unix_ms(first.at_unix_ms))),
         missing: survey.missing as u64,
         names: survey.names,
         problems: survey.problems.into_iter().take(PROBLEMS_KEPT).collect(),

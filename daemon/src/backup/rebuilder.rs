@@ -117,7 +117,12 @@ impl RestoreControl for Planner {
         command.arg("--dry-run").kill_on_drop(true);
         let output = tokio::time::timeout(PLAN_LIMIT, command.output()).await;
         let output = output
-            .map_err(|_| format!("could not plan the restore within {} s", PLAN_LIMIT.as_secs()))?
+            .map_err(|_| {
+                format!(
+                    "could not plan the restore within {} s",
+                    PLAN_LIMIT.as_secs()
+                )
+            })?
             .map_err(|error| format!("could not run clusterd-backup: {error}"))?;
         match serde_json::from_slice(&output.stdout) {
             Ok(Said::Plan(planned)) => Ok(planned),
@@ -153,7 +158,9 @@ impl RestoreControl for Planner {
         // If this future is dropped, the child's standard input closes and it removes its copy.
         let outcome = listen(&mut child, &watch::Sender::new(None)).await?;
         let Heard::Stands(standing) = outcome else {
-            return Err("clusterd-backup did not produce the requested standalone restore".to_owned());
+            return Err(
+                "clusterd-backup did not produce the requested standalone restore".to_owned(),
+            );
         };
         let dir = standing.folder.clone();
         let stdin = child.stdin.take();
@@ -192,7 +199,9 @@ fn not_yet(status: &Board, target: &RestoreTarget) -> Option<String> {
         RestoreTarget::Lsn(at) => {
             let reports = status.reports.values().map(|seen| &seen.report);
             let newest = reports.chain([&status.own]).filter_map(written).max()?;
-            (*at > newest).then(|| format!("recovery target {at} is not written yet: the cluster is at {newest}"))
+            (*at > newest).then(|| {
+                format!("recovery target {at} is not written yet: the cluster is at {newest}")
+            })
         }
         RestoreTarget::Latest | RestoreTarget::Xid(_) | RestoreTarget::Name(_) => None,
     }
@@ -226,7 +235,11 @@ fn wanted<'a>(state: &'a ClusterState, me: &MemberName) -> Option<&'a Restore> {
 fn is_needed(state: &ClusterState, me: &MemberName) -> bool {
     let restore = state.restore.as_ref();
     let has_copy = |open_restore: &Restore| {
-        open_restore.wish.member == *me && matches!(open_restore.stage, RestoreStage::Copying | RestoreStage::Copied(_))
+        open_restore.wish.member == *me
+            && matches!(
+                open_restore.stage,
+                RestoreStage::Copying | RestoreStage::Copied(_)
+            )
     };
     restore.is_some_and(has_copy) || state.awaited_copy().is_some_and(|(name, _)| name == me)
 }
@@ -292,7 +305,9 @@ impl Rebuilder {
         tracing::info!(target = %request.target, by = request.by, "building the data directory for a cluster restore");
         let backup = request.backup.as_deref();
         let into = self.planner.postgres.restored_place();
-        let mut command = self.planner.command(database, &request.target, backup, &into);
+        let mut command = self
+            .planner
+            .command(database, &request.target, backup, &into);
         command.args(["--purpose", &restore.id.to_string()]);
         command.args(["--life", &rand::random::<u32>().to_string()]);
         if state.followable().is_some() {
@@ -325,7 +340,10 @@ impl Rebuilder {
                 copy: Box::new(copy(rebuilt)),
             },
             Err(why) => {
-                tracing::warn!(why, "could not build the data directory for the cluster restore");
+                tracing::warn!(
+                    why,
+                    "could not build the data directory for the cluster restore"
+                );
                 Command::FailRestore { id, why }
             }
         };
@@ -338,7 +356,10 @@ impl Rebuilder {
             }
             if let Err(error) = result {
                 let why = telemetry::chain(&error);
-                tracing::warn!(why, "could not report the outcome of the restore; will retry");
+                tracing::warn!(
+                    why,
+                    "could not report the outcome of the restore; will retry"
+                );
             }
         }
     }
@@ -366,13 +387,18 @@ impl Heard {
     fn made(self) -> Result<Rebuilt, String> {
         match self {
             Heard::Made(rebuilt) => Ok(rebuilt),
-            Heard::Stands(_) => Err("clusterd-backup unexpectedly produced a standalone restore".to_owned()),
+            Heard::Stands(_) => {
+                Err("clusterd-backup unexpectedly produced a standalone restore".to_owned())
+            }
         }
     }
 }
 
 /// Reads the child's messages until it finishes or fails, publishing each step.
-async fn listen(child: &mut Child, progress: &watch::Sender<Option<String>>) -> Result<Heard, String> {
+async fn listen(
+    child: &mut Child,
+    progress: &watch::Sender<Option<String>>,
+) -> Result<Heard, String> {
     let (Some(out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) else {
         return Err("could not read the output of clusterd-backup".to_owned());
     };

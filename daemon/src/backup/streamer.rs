@@ -135,7 +135,8 @@ impl Streamer {
             Ok::<_, std::io::Error>(content)
         });
         let content = read.await.map_err(|error| error.to_string())?;
-        let content = content.map_err(|error| format!("could not read WAL segment {}: {error}", segment.as_str()))?;
+        let content = content
+            .map_err(|error| format!("could not read WAL segment {}: {error}", segment.as_str()))?;
         let pushed = stream::push(repository, database, epoch, (segment, from), content);
         pushed.await.map_err(|error| telemetry::chain(&error))
     }

@@ -109,8 +109,14 @@ impl Backups {
     ) -> Result<Manifest, String> {
         match self.only_taker() {
             Some(primary) if primary == self.me => {}
-            Some(primary) => return Err(format!("pgBackRest can back up only the primary, which is {primary}")),
-            None => return Err("pgBackRest can back up only the primary, and there is none".to_owned()),
+            Some(primary) => {
+                return Err(format!(
+                    "pgBackRest can back up only the primary, which is {primary}"
+                ));
+            }
+            None => {
+                return Err("pgBackRest can back up only the primary, and there is none".to_owned());
+            }
         }
         let options = self.postgres.options();
         let server = Server {
@@ -134,7 +140,8 @@ impl Backups {
         taken.map_err(|error| telemetry::chain(&error))?;
         let mut backups = self.backups_of(repository, state).await?;
         backups.retain(|backup| known.iter().all(|known| known.id != backup.id));
-        backups.pop()
+        backups
+            .pop()
             .ok_or_else(|| "pgBackRest does not list the backup that it just took".to_owned())
     }
 
@@ -233,9 +240,12 @@ impl Backups {
         let is_wanted = match BackupType::of_chain(upload.manifest.builds_on()) {
             BackupType::Full => true,
             BackupType::Differential => requested != BackupWish::Full,
-            BackupType::Incremental => matches!(requested, BackupWish::Usual | BackupWish::Incremental),
+            BackupType::Incremental => {
+                matches!(requested, BackupWish::Usual | BackupWish::Incremental)
+            }
         };
-        let is_same = (upload.manifest.database, upload.manifest.epoch) == (database, state.epoch());
+        let is_same =
+            (upload.manifest.database, upload.manifest.epoch) == (database, state.epoch());
         (is_same && is_wanted).then_some(upload)
     }
 
@@ -313,7 +323,10 @@ impl BackupControl for Backups {
             let listed = manifest::read_all(&repository).await;
             let listed = listed.map_err(|error| telemetry::chain(&error))?;
             for error in &listed.damaged {
-                tracing::warn!(error = telemetry::chain(error), "a backup in the repository is damaged");
+                tracing::warn!(
+                    error = telemetry::chain(error),
+                    "a backup in the repository is damaged"
+                );
             }
             Ok(listed.backups.iter().map(Manifest::entry).collect())
         };

@@ -55,7 +55,9 @@ impl Teller {
     /// oldest first.
     pub fn archived(&self, name: &WalName) {
         let file = std::fs::metadata(self.directory.join(name.as_str()));
-        let size = file.ok().and_then(|metadata| SegmentSize::new(metadata.len()));
+        let size = file
+            .ok()
+            .and_then(|metadata| SegmentSize::new(metadata.len()));
         let segment = size.and_then(|size| Some((size, size.segment(name)?)));
         let mut state = self.known();
         if let Some((size, segment)) = segment.filter(|_| name.is_segment()) {
@@ -70,7 +72,9 @@ impl Teller {
     /// time `at`.
     pub fn streamed(&self, name: &WalName, offset: u64, at: Moment) {
         let file = std::fs::metadata(self.directory.join(name.as_str()));
-        let size = file.ok().and_then(|metadata| SegmentSize::new(metadata.len()));
+        let size = file
+            .ok()
+            .and_then(|metadata| SegmentSize::new(metadata.len()));
         let Some((size, segment)) = size.and_then(|size| Some((size, size.segment(name)?))) else {
             return;
         };
@@ -112,7 +116,8 @@ impl Teller {
             let PostgresStatus::Primary(primary) = &status.own.postgres else {
                 answers = [None, None];
                 *self.known() = Known::default();
-                self.told.send_if_modified(|published| published.take().is_some());
+                self.told
+                    .send_if_modified(|published| published.take().is_some());
                 continue;
             };
             let answered = status.postgres_answered_at;

@@ -187,9 +187,13 @@ impl Worker {
         let text = match outcome {
             Ending::Done => format!("{role}: callback succeeded in {took:.1?}"),
             Ending::Failed(error) => format!("{role}: callback failed after {took:.1?}: {error}"),
-            Ending::TimedOut => format!("{role}: callback killed after its time limit of {limit:?}"),
-            Ending::Abandoned => format!("{role}: callback killed because the operation was cancelled or clusterd is \
-             stopping"),
+            Ending::TimedOut => {
+                format!("{role}: callback killed after its time limit of {limit:?}")
+            }
+            Ending::Abandoned => format!(
+                "{role}: callback killed because the operation was cancelled or clusterd is \
+             stopping"
+            ),
         };
         let succeeded = matches!(outcome, Ending::Done);
         if succeeded {

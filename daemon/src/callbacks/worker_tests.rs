@@ -41,7 +41,10 @@ impl Scene {
 
     fn with(dir: tempfile::TempDir, kind: Kind, command: &[&str], time_limit: Duration) -> Scene {
         let program = Program {
-            command: command.iter().map(|&argument| argument.to_owned()).collect(),
+            command: command
+                .iter()
+                .map(|&argument| argument.to_owned())
+                .collect(),
             time_limit,
         };
         let stop = watch::Sender::new(false);
@@ -111,7 +114,10 @@ async fn gone(pid: &str) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(timeout(PATIENCE, wait).await.is_ok(), "process {pid} is still running");
+    assert!(
+        timeout(PATIENCE, wait).await.is_ok(),
+        "process {pid} is still running"
+    );
 }
 
 const STANDBY: Server = Server::Standby { started_unix_ms: 1 };
@@ -126,7 +132,9 @@ async fn a_program_is_told_as_patroni_tells_it_and_nothing_of_our_environment() 
         "echo \"$*\" > $HERE/arguments; env > $HERE/environment; echo said; echo wrong >&2";
     let fixture = Scene::new(Kind::OnStart, script, LONG);
     fixture.look(STANDBY);
-    let stats = fixture.wait("the callback succeeds", |stats| stats.done == 1).await;
+    let stats = fixture
+        .wait("the callback succeeds", |stats| stats.done == 1)
+        .await;
     assert_eq!(fixture.file("arguments"), "first on_start replica main\n");
     let environment = fixture.file("environment");
     for line in [
@@ -137,7 +145,10 @@ async fn a_program_is_told_as_patroni_tells_it_and_nothing_of_our_environment() 
         "CLUSTERD_EPOCH=4",
         "CLUSTERD_TIMELINE=2",
     ] {
-        assert!(environment.lines().any(|actual| actual == line), "{environment}");
+        assert!(
+            environment.lines().any(|actual| actual == line),
+            "{environment}"
+        );
     }
     assert!(!environment.contains("CARGO"), "{environment}");
     let last = stats.last.expect("the callback has run");
@@ -157,7 +168,9 @@ async fn a_program_that_hangs_is_killed_with_its_children_and_the_newest_word_fo
     // Two more calls arrive while it hangs; only the latest runs.
     fixture.look(Server::Down);
     fixture.look(STANDBY);
-    let stats = fixture.wait("the latest call runs", |stats| stats.done == 1).await;
+    let stats = fixture
+        .wait("the latest call runs", |stats| stats.done == 1)
+        .await;
     gone(&child).await;
     assert_eq!(fixture.file("after"), "replica\n", "demoted was replaced");
     let counts = (stats.failed, stats.timed_out, stats.replaced);
@@ -168,13 +181,17 @@ async fn a_program_that_hangs_is_killed_with_its_children_and_the_newest_word_fo
 async fn what_fails_and_what_cannot_be_started_is_recorded() {
     let fixture = Scene::new(Kind::OnStart, "exit 3", LONG);
     fixture.look(STANDBY);
-    let stats = fixture.wait("the callback fails", |stats| stats.failed == 1).await;
+    let stats = fixture
+        .wait("the callback fails", |stats| stats.failed == 1)
+        .await;
     let text = stats.last.expect("the callback has run").text;
     assert!(text.contains("exit status: 3"), "{text}");
     let dir = tempfile::tempdir().expect("a directory");
     let fixture = Scene::with(dir, Kind::OnStart, &["/nowhere/told"], LONG);
     fixture.look(STANDBY);
-    let stats = fixture.wait("the callback fails to start", |stats| stats.failed == 1).await;
+    let stats = fixture
+        .wait("the callback fails to start", |stats| stats.failed == 1)
+        .await;
     let text = stats.last.expect("the callback has run").text;
     assert!(text.contains("could not start"), "{text}");
 }
@@ -185,7 +202,9 @@ async fn what_a_program_leaves_running_is_not_waited_for_and_its_flood_is_bounde
                   yes | head -c 1000000; exit 0";
     let fixture = Scene::new(Kind::OnStart, script, LONG);
     fixture.look(STANDBY);
-    fixture.wait("the callback succeeds", |stats| stats.done == 1).await;
+    fixture
+        .wait("the callback succeeds", |stats| stats.done == 1)
+        .await;
     let child = fixture.line("child").await;
     assert!(is_alive(&child), "the background process keeps running");
     let pid = child.parse().ok().and_then(Pid::from_raw).expect("a pid");
@@ -219,8 +238,16 @@ async fn before_stop_is_waited_for_within_its_limit_and_killed_when_a_fence_come
         pid = fixture.line("pid") => pid,
     };
     gone(&pid).await;
-    let stats = fixture.wait("the result is recorded", |stats| stats.failed == 2).await;
-    assert!(stats.last.expect("the callback has run").text.contains("killed"));
+    let stats = fixture
+        .wait("the result is recorded", |stats| stats.failed == 2)
+        .await;
+    assert!(
+        stats
+            .last
+            .expect("the callback has run")
+            .text
+            .contains("killed")
+    );
 }
 
 #[tokio::test]
@@ -235,7 +262,10 @@ async fn pre_promote_allows_only_by_ending_well() {
     let hangs = Scene::new(Kind::PrePromote, "sleep 1000", Duration::from_secs(1));
     hangs.look(STANDBY);
     assert!(!hangs.callbacks.pre_promote().await, "killed at its limit");
-    assert!(Callbacks::default().pre_promote().await, "no callback is configured");
+    assert!(
+        Callbacks::default().pre_promote().await,
+        "no callback is configured"
+    );
 }
 
 #[tokio::test]

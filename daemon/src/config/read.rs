@@ -27,7 +27,8 @@ pub(super) fn file(path: &Path) -> Result<(File, Vec<String>), Error> {
                 1 => "(this file)".to_owned(),
                 _ => file_path.display().to_string(),
             };
-            problems.extend(validate::too_open(file_path).map(|problem| format!("{label}: {problem}")));
+            problems
+                .extend(validate::too_open(file_path).map(|problem| format!("{label}: {problem}")));
         }
         if files.len() == 1 {
             return Ok((file, problems));
@@ -48,7 +49,10 @@ fn files_of(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     let mut files: Vec<PathBuf> = entries
         .flatten()
         .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "toml")
+        })
         .collect();
     files.sort();
     match files.is_empty() {

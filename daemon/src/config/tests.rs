@@ -125,7 +125,10 @@ fn a_good_file_loads_with_its_defaults() {
     assert_eq!(postgres.wal_segment_mb, 4);
     assert_eq!(postgres.parameters["jit"], "off");
     assert_eq!(postgres.parameters["max_connections"], "50");
-    assert_eq!(config.guard.socket, fixture.path("state").join("guard.sock"));
+    assert_eq!(
+        config.guard.socket,
+        fixture.path("state").join("guard.sock")
+    );
 }
 
 #[test]
@@ -558,10 +561,16 @@ fn the_archive_of_the_cluster_that_is_followed_is_another_one_than_the_own() {
     };
     let same = "repository = \"/srv/a/\"\nidentity = \"/nowhere/key\"";
     let problems = fixture.problems(&with("/srv/a", same));
-    assert_has(&problems, "standby_cluster.repository", "use a different repository");
+    assert_has(
+        &problems,
+        "standby_cluster.repository",
+        "use a different repository",
+    );
     assert_has(&problems, "standby_cluster.identity", "/nowhere/key");
     let text = with("/srv/b", "repository = \"/srv/a\"");
-    let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid configuration");
+    let config = fixture
+        .load(&text, NO_ENVIRONMENT)
+        .expect("valid configuration");
     let followed = config.followed.expect("one");
     assert_eq!(followed.repository, "/srv/a");
 }
@@ -618,7 +627,9 @@ fn everything_wrong_about_webhooks_is_told_at_once() {
     let text = format!(
         "{file}\n[[webhooks]]\nname = \"on-call\"\nformat = \"opsgenie\"\nkey = \"unsaid\"\n"
     );
-    let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid configuration");
+    let config = fixture
+        .load(&text, NO_ENVIRONMENT)
+        .expect("valid configuration");
     assert!(config.secrets().contains(&"unsaid".to_owned()));
     assert!(!config.dump().contains("unsaid"), "{}", config.dump());
     assert_eq!(config.webhooks[0].url, "https://api.opsgenie.com/v2/alerts");
@@ -653,7 +664,9 @@ fn everything_wrong_about_pgbouncer_is_told_at_once() {
     }
 
     let text = format!("{file}\n[pgbouncer]\naddresses = [\"a:6432\"]\npassword = \"known\"\n");
-    let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid configuration");
+    let config = fixture
+        .load(&text, NO_ENVIRONMENT)
+        .expect("valid configuration");
     assert!(config.secrets().contains(&"known".to_owned()));
     assert!(!config.dump().contains("known"), "{}", config.dump());
     let pgbouncer = config.pgbouncer.expect("PgBouncer is configured");
@@ -678,11 +691,7 @@ fn what_a_new_cluster_is_made_of_is_checked_as_a_whole() {
     assert_eq!(problems.len(), 7, "{problems:#?}");
     assert_has(&problems, "bootstrap.initdb_options", "--auth=trust");
     assert_has(&problems, "bootstrap.initdb_options", "--no-sync");
-    assert_has(
-        &problems,
-        "bootstrap.initdb_options",
-        "instead of initdb",
-    );
+    assert_has(&problems, "bootstrap.initdb_options", "instead of initdb");
     assert_has(&problems, "bootstrap.post_sql", "relative");
     assert_has(&problems, "bootstrap.post_sql", "/nowhere/first.sql");
     assert_has(&problems, "bootstrap.post_command", "/nowhere/first");
@@ -742,7 +751,10 @@ fn a_folder_is_read_as_one_file_in_the_order_of_names() {
     let config = Config::load(&directory, NO_ENVIRONMENT).expect("loads");
     let parameters = &config.postgres.as_ref().expect("a database").parameters;
     assert_eq!(parameters["work_mem"], "9MB", "the later file overrides");
-    assert_eq!(parameters["max_connections"], "50", "the earlier value is kept");
+    assert_eq!(
+        parameters["max_connections"], "50",
+        "the earlier value is kept"
+    );
     assert_eq!(config.log.fields["site"], "east");
     let sources = config.sources(&directory);
     for name in [
@@ -751,7 +763,10 @@ fn a_folder_is_read_as_one_file_in_the_order_of_names() {
         "secret",
         "password",
     ] {
-        assert!(sources.contains(&fixture.path(name)), "{name} in {sources:?}");
+        assert!(
+            sources.contains(&fixture.path(name)),
+            "{name} in {sources:?}"
+        );
     }
 
     fixture.private("conf/30-wrong.toml", "colour = \"red\"\n");
@@ -769,7 +784,10 @@ fn certificates_are_read_when_the_file_is_and_not_later() {
     for name in ["one", "other"] {
         let generated = rcgen::generate_simple_self_signed(vec!["db1".to_owned()]).expect("made");
         fixture.private(&format!("{name}.crt"), &generated.cert.pem());
-        fixture.private(&format!("{name}.key"), &generated.signing_key.serialize_pem());
+        fixture.private(
+            &format!("{name}.key"),
+            &generated.signing_key.serialize_pem(),
+        );
     }
     let here = fixture.dir.path().display();
     let with = |key: &str| {
@@ -778,9 +796,15 @@ fn certificates_are_read_when_the_file_is_and_not_later() {
         );
         as_this_user(fixture.good()).replacen("[security]\n", &lines, 1)
     };
-    let config = fixture.load(&with("one.key"), NO_ENVIRONMENT).expect("loads");
+    let config = fixture
+        .load(&with("one.key"), NO_ENVIRONMENT)
+        .expect("loads");
     assert!(config.security.tls.is_some());
-    assert_has(&fixture.problems(&with("other.key")), "security.tls_key", "");
+    assert_has(
+        &fixture.problems(&with("other.key")),
+        "security.tls_key",
+        "",
+    );
     assert_has(&fixture.problems(&with("secret")), "security.tls_key", "");
     let missing = fixture.problems(&with("nowhere"));
     assert_eq!(missing.len(), 1, "{missing:#?}");
@@ -875,7 +899,9 @@ fn everything_wrong_about_callbacks_is_told_at_once() {
         "{file}\n[callbacks.post_activate]\ncommand = [\"{good}\", \"first\"]\n\
          [callbacks.before_stop]\ncommand = [\"{good}\"]\n"
     );
-    let config = fixture.load(&text, NO_ENVIRONMENT).expect("valid configuration");
+    let config = fixture
+        .load(&text, NO_ENVIRONMENT)
+        .expect("valid configuration");
     let limits = ["post_activate", "before_stop"].map(|name| config.callbacks[name].time_limit);
     assert_eq!(limits.map(|limit| limit.as_secs()), [60, 10]);
     assert_eq!(config.callbacks["post_activate"].command, [&good, "first"]);
@@ -896,11 +922,17 @@ fn a_stanza_of_pgbackrest_is_a_repository_without_what_that_program_does_itself(
         "{}\n[backup]\nrepository = \"pgbackrest:main\"\ncredentials = \"{own}\"\n",
         fixture.good()
     );
-    fixture.load(&table, NO_ENVIRONMENT).expect("valid configuration");
+    fixture
+        .load(&table, NO_ENVIRONMENT)
+        .expect("valid configuration");
     let problems =
         fixture.problems(&(table.clone() + "max_rate = \"1MB\"\nstream_interval = \"1s\"\n"));
     assert_eq!(problems.len(), 2, "{problems:#?}");
-    assert_has(&problems, "backup.max_rate", "not supported with pgBackRest");
+    assert_has(
+        &problems,
+        "backup.max_rate",
+        "not supported with pgBackRest",
+    );
     let missing = table.replace("pgbackrest.conf", "nowhere.conf");
     assert_has(
         &fixture.problems(&missing),

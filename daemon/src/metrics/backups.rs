@@ -79,9 +79,12 @@ pub(super) fn copies(scrape: &mut Sheet, all: &[RepositoryCopy]) {
     if all.is_empty() {
         return;
     }
-    let times = all
-        .iter()
-        .filter_map(|mirror| Some((vec![mirror.repository.as_str()], seconds(mirror.copied_unix_ms?))));
+    let times = all.iter().filter_map(|mirror| {
+        Some((
+            vec![mirror.repository.as_str()],
+            seconds(mirror.copied_unix_ms?),
+        ))
+    });
     scrape.gauges(
         "clusterd_repository_copy_time",
         "Time at which this repository mirror was last up to date, Unix seconds.",
@@ -172,7 +175,10 @@ pub(super) fn verifications(scrape: &mut Sheet, state: &ClusterState) {
 }
 
 pub(super) fn promised(scrape: &mut Sheet, objectives: &[Objective]) {
-    let configured: Vec<&Objective> = objectives.iter().filter(|objective| objective.limit_ms.is_some()).collect();
+    let configured: Vec<&Objective> = objectives
+        .iter()
+        .filter(|objective| objective.limit_ms.is_some())
+        .collect();
     let rows = |value: fn(&Objective) -> Option<f64>| -> Vec<_> {
         let rows = configured.iter();
         rows.filter_map(|objective| Some((vec![objective.name], value(objective)?)))

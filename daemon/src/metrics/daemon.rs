@@ -12,10 +12,9 @@ use super::sheet::{Sheet, number, seconds};
 pub(super) fn own(scrape: &mut Sheet, local_status: &Board, lease: &dyn LeaseView) {
     let now = lease.now();
     let holder = lease.holder();
-    let is_holder = local_status
-        .state
-        .granted()
-        .is_some_and(|epoch_state| epoch_state.holder == local_status.me && epoch_state.epoch == holder.epoch);
+    let is_holder = local_status.state.granted().is_some_and(|epoch_state| {
+        epoch_state.holder == local_status.me && epoch_state.epoch == holder.epoch
+    });
     let left = if is_holder {
         holder.valid_until.since(now).as_secs_f64()
     } else {
@@ -166,7 +165,9 @@ pub(super) fn callbacks(scrape: &mut Sheet, all: &[Told]) {
         return;
     }
     let rows = |value: fn(&Told) -> f64| -> Vec<_> {
-        let rows = all.iter().map(|stats| (vec![stats.kind.word()], value(stats)));
+        let rows = all
+            .iter()
+            .map(|stats| (vec![stats.kind.word()], value(stats)));
         rows.collect()
     };
     let outcomes = all.iter().flat_map(|stats| {
@@ -195,12 +196,21 @@ pub(super) fn callbacks(scrape: &mut Sheet, all: &[Told]) {
         "clusterd_callback_failed",
         "1 if the latest finished run of this callback did not exit with status 0.",
         &["callback"],
-        &rows(|stats| f64::from(u8::from(stats.last.as_ref().is_some_and(|last| !last.is_done)))),
+        &rows(|stats| {
+            f64::from(u8::from(
+                stats.last.as_ref().is_some_and(|last| !last.is_done),
+            ))
+        }),
     );
     scrape.gauges(
         "clusterd_callback_last_seconds",
         "Duration of the latest finished run of this callback.",
         &["callback"],
-        &rows(|stats| stats.last.as_ref().map_or(0.0, |last| last.took.as_secs_f64())),
+        &rows(|stats| {
+            stats
+                .last
+                .as_ref()
+                .map_or(0.0, |last| last.took.as_secs_f64())
+        }),
     );
 }

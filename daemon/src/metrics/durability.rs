@@ -39,7 +39,12 @@ pub(super) fn durability(scrape: &mut Sheet, local_status: &Board, now: Moment) 
     let rows: Vec<_> = sync_status
         .standbys
         .iter()
-        .map(|standby| (vec![standby.member.as_str()], f64::from(u8::from(standby.confirms))))
+        .map(|standby| {
+            (
+                vec![standby.member.as_str()],
+                f64::from(u8::from(standby.confirms)),
+            )
+        })
         .collect();
     scrape.gauge(
         "clusterd_sync_confirming_standbys",

@@ -33,7 +33,10 @@ pub fn text(local_status: &Board, lease: &dyn LeaseView, wall: Duration) -> Stri
     scheduled_backups(&mut scrape, &local_status.state);
     callbacks(&mut scrape, &local_status.callbacks);
     verifications(&mut scrape, &local_status.state);
-    promised(&mut scrape, &objectives::of(local_status, lease.now(), wall));
+    promised(
+        &mut scrape,
+        &objectives::of(local_status, lease.now(), wall),
+    );
     members(&mut scrape, local_status, lease.now());
     checks::checks(&mut scrape, local_status, lease.now());
     scrape.text()

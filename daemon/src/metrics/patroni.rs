@@ -10,7 +10,12 @@ use crate::board::{Board, LeaseView};
 
 use super::sheet::{STATES, Sheet, number, seconds};
 
-pub(super) fn patroni(scrape: &mut Sheet, local_status: &Board, lease: &dyn LeaseView, wall: Duration) {
+pub(super) fn patroni(
+    scrape: &mut Sheet,
+    local_status: &Board,
+    lease: &dyn LeaseView,
+    wall: Duration,
+) {
     let health = Health::of(local_status, lease);
     let own = &local_status.own;
     let is_primary = matches!(own.postgres, PostgresStatus::Primary(_)) && health.is_running;
@@ -90,7 +95,8 @@ pub(super) fn patroni(scrape: &mut Sheet, local_status: &Board, lease: &dyn Leas
 }
 
 fn patroni_wal(scrape: &mut Sheet, postgres: &PostgresStatus, is_primary: bool, is_replica: bool) {
-    let (mut flushed, mut received, mut replayed, mut replayed_at, mut paused) = (0, 0, 0, 0, false);
+    let (mut flushed, mut received, mut replayed, mut replayed_at, mut paused) =
+        (0, 0, 0, 0, false);
     match postgres {
         PostgresStatus::Primary(primary) if is_primary => flushed = primary.flushed.0,
         PostgresStatus::Standby(standby) if is_replica => {
@@ -128,7 +134,12 @@ fn patroni_wal(scrape: &mut Sheet, postgres: &PostgresStatus, is_primary: bool, 
     );
 }
 
-fn patroni_cluster(scrape: &mut Sheet, local_status: &Board, lease: &dyn LeaseView, wall: Duration) {
+fn patroni_cluster(
+    scrape: &mut Sheet,
+    local_status: &Board,
+    lease: &dyn LeaseView,
+    wall: Duration,
+) {
     let state_name = topology::postgres_word(&local_status.own);
     let state = STATES.iter().position(|state| *state == state_name);
     let timeline = match &local_status.own.postgres {
@@ -175,9 +186,14 @@ fn patroni_cluster(scrape: &mut Sheet, local_status: &Board, lease: &dyn LeaseVi
     scrape.flag(
         "clusterd_in_maintenance",
         "1 while this member is in maintenance.",
-        local_status.state.maintenance.contains_key(&local_status.me),
+        local_status
+            .state
+            .maintenance
+            .contains_key(&local_status.me),
     );
-    let tags = local_status.state.tags_in_force(&local_status.me, &local_status.own.tags);
+    let tags = local_status
+        .state
+        .tags_in_force(&local_status.me, &local_status.own.tags);
     let state = state.map_or(-1.0, |index| number(index as u64));
     scrape.gauge(
         "patroni_postgres_state",

@@ -109,7 +109,11 @@ impl Sheet {
             .map(|(index, name)| format!("{index}={name}"))
             .collect();
         let type_line = "# TYPE patroni_postgres_state gauge";
-        text.replacen(type_line, &format!("# Values: {}\n{type_line}", values.join(", ")), 1)
+        text.replacen(
+            type_line,
+            &format!("# Values: {}\n{type_line}", values.join(", ")),
+            1,
+        )
     }
 }
 

@@ -41,7 +41,8 @@ impl Leading {
         let mut has_failed = false;
         loop {
             let latest = Arc::clone(&local_status.borrow_and_update());
-            let primary = primary_address(&latest, clock()).filter(|address| current.as_ref() != Some(address));
+            let primary = primary_address(&latest, clock())
+                .filter(|address| current.as_ref() != Some(address));
             if let Some(primary) = primary {
                 match self.lead_to(&primary).await {
                     Ok(()) => {
@@ -69,12 +70,18 @@ impl Leading {
 
     async fn lead_to(&self, primary: &str) -> Result<(), String> {
         let file = self.file.clone();
-        let text = databases(primary).ok_or_else(|| format!("invalid primary address {primary}, expected host:port"))?;
+        let text = databases(primary)
+            .ok_or_else(|| format!("invalid primary address {primary}, expected host:port"))?;
         let written = tokio::task::spawn_blocking(move || replace(&file, &text)).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
         written.map_err(|error| format!("could not write {}: {error}", self.file.display()))?;
         let reloaded: Result<(), Error> = self.console.lead_anew(LIMIT).await;
-        reloaded.map_err(|error| format!("could not reload PgBouncer at {}: {error}", self.console.address))
+        reloaded.map_err(|error| {
+            format!(
+                "could not reload PgBouncer at {}: {error}",
+                self.console.address
+            )
+        })
     }
 }
 

@@ -142,7 +142,11 @@ impl Poolers {
                 }
             }
         });
-        let paused = join_all(attempts).await.into_iter().filter(|is_paused| *is_paused).count();
+        let paused = join_all(attempts)
+            .await
+            .into_iter()
+            .filter(|is_paused| *is_paused)
+            .count();
         let (all, ms) = (inner.consoles.len(), begin.elapsed().as_millis());
         tracing::info!(%request, paused, all, ms, "PgBouncers are paused");
     }
@@ -166,7 +170,11 @@ impl Inner {
     async fn keep(&self, local_status: watch::Receiver<Arc<Board>>, clock: fn() -> Moment) {
         let mut held = self.held.subscribe();
         loop {
-            let Ok(active) = held.wait_for(Option::is_some).await.map(|pause| pause.clone()) else {
+            let Ok(active) = held
+                .wait_for(Option::is_some)
+                .await
+                .map(|pause| pause.clone())
+            else {
                 return;
             };
             let Some(active) = active else { continue };
@@ -261,7 +269,10 @@ impl Inner {
             }
             result.is_ok()
         });
-        join_all(attempts).await.into_iter().all(|is_resumed| is_resumed)
+        join_all(attempts)
+            .await
+            .into_iter()
+            .all(|is_resumed| is_resumed)
     }
 
     /// Retries RESUME. Returns true on success or after giving up, and false if the instance has
@@ -302,7 +313,8 @@ impl Inner {
             let mut file = File::create(&marker)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            marker.parent()
+            marker
+                .parent()
                 .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
         });
         Ok(written.await??)
@@ -327,8 +339,10 @@ impl Inner {
 /// Returns the epoch in which this member is the primary, once it accepts clients.
 fn open_reign_here(local_status: &Board) -> Option<Epoch> {
     let epoch_state = local_status.state.granted()?;
-    let is_open = matches!(&local_status.own.postgres, PostgresStatus::Primary(primary) if primary.is_open);
-    (epoch_state.is_activated && epoch_state.holder == local_status.me && is_open).then_some(epoch_state.epoch)
+    let is_open =
+        matches!(&local_status.own.postgres, PostgresStatus::Primary(primary) if primary.is_open);
+    (epoch_state.is_activated && epoch_state.holder == local_status.me && is_open)
+        .then_some(epoch_state.epoch)
 }
 
 /// Whether a switchover or failover request is in progress. Its initiator has paused the instances
@@ -340,12 +354,19 @@ fn is_moving(state: &ClusterState) -> bool {
 
 /// Whether the request has ended or is no longer in the cluster state.
 fn is_over(state: &ClusterState, request: &RequestId) -> bool {
-    state.requests.get(request).is_none_or(|stored| !stored.is_open())
+    state
+        .requests
+        .get(request)
+        .is_none_or(|stored| !stored.is_open())
 }
 
 /// Whether the primary accepts clients. Resuming any earlier would have their connections rejected.
 fn has_open_primary(local_status: &Board, now: Moment) -> bool {
-    let Some(epoch_state) = local_status.state.granted().filter(|epoch_state| epoch_state.is_activated) else {
+    let Some(epoch_state) = local_status
+        .state
+        .granted()
+        .filter(|epoch_state| epoch_state.is_activated)
+    else {
         return false;
     };
     local_status.look(now, |view| {

@@ -218,7 +218,10 @@ fn refusal(
         wanted: lines.get(key).map(|line| (*line).clone()),
         kept: known.get(key).map(|line| (*line).clone()),
     });
-    let message: Vec<&str> = invalid.iter().map(|(_, message)| message.as_str()).collect();
+    let message: Vec<&str> = invalid
+        .iter()
+        .map(|(_, message)| message.as_str())
+        .collect();
     Refusal {
         parameters: parameters.collect(),
         why: message.join("; "),

@@ -121,7 +121,8 @@ impl Postgres {
     /// A marker could not be removed.
     pub fn forget_unfinished(&self) -> Result<(), Error> {
         let all = [Marker::Initdb, Marker::Rewind, Marker::Swap];
-        all.into_iter().try_for_each(|marker| self.clear_marker(marker))
+        all.into_iter()
+            .try_for_each(|marker| self.clear_marker(marker))
     }
 
     /// Makes the restored copy the data directory. The previous contents must have been moved away.
@@ -134,8 +135,7 @@ impl Postgres {
         let data = &self.options().data_dir;
         let restored = Shelf::Restored.of(data);
         if !restored.exists() && is_nothing(data) {
-            let why =
-                "the restored copy is missing; run `clusterctl restore undo` to return to \
+            let why = "the restored copy is missing; run `clusterctl restore undo` to return to \
                  the pre-restore data";
             return Err(Error::Unusable {
                 why: why.to_owned(),
@@ -307,7 +307,10 @@ mod tests {
     #[test]
     fn a_directory_is_moved_once_however_often_it_is_asked_for() {
         let directory = tempfile::tempdir().expect("temporary directory");
-        let (data, aside) = (directory.path().join("data"), directory.path().join("data.aside"));
+        let (data, aside) = (
+            directory.path().join("data"),
+            directory.path().join("data.aside"),
+        );
         fs::create_dir(&data).expect("made");
         fs::write(data.join("PG_VERSION"), "15").expect("written");
         for _ in 0..2 {

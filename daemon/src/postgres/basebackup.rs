@@ -138,7 +138,10 @@ impl Postgres {
             Ok(found) if found == wanted => Ok(()),
             Ok(found) => Err(Error::WrongDatabase { found, wanted }),
             Err(_) => {
-                let why = format!("IDENTIFY_SYSTEM returned no system identifier: {}", output.trim());
+                let why = format!(
+                    "IDENTIFY_SYSTEM returned no system identifier: {}",
+                    output.trim()
+                );
                 Err(Error::SourceUnreachable { why })
             }
         }

@@ -262,7 +262,9 @@ impl Postgres {
         }
         for (name, floor) in FLOORS {
             if let Some(value) = all.get_mut(*name)
-                && value.parse::<u32>().is_ok_and(|configured| configured < *floor)
+                && value
+                    .parse::<u32>()
+                    .is_ok_and(|configured| configured < *floor)
             {
                 *value = floor.to_string();
             }
@@ -337,7 +339,11 @@ impl Postgres {
                 .unwrap_or("/bin/true"),
         );
         let is_empty_at_rest = inputs.sync_names == FENCE && mutants::is_on(Mutant::EmptyAtRest);
-        let names = if is_empty_at_rest { "" } else { &inputs.sync_names };
+        let names = if is_empty_at_rest {
+            ""
+        } else {
+            &inputs.sync_names
+        };
         line("synchronous_standby_names", names);
         if self.major().has_failover_slots() {
             line(
@@ -404,7 +410,11 @@ fn slots_before_consumers(inputs: &ConfigInputs) -> String {
     }
     let mut members = members_named(&inputs.sync_names);
     if inputs.sync_names == FENCE {
-        members = inputs.members.iter().map(|address| address.member.clone()).collect();
+        members = inputs
+            .members
+            .iter()
+            .map(|address| address.member.clone())
+            .collect();
     }
     let names: Vec<String> = members.iter().map(MemberName::slot_name).collect();
     names.join(",")

@@ -161,7 +161,9 @@ async fn sees_waiting(
 ) -> Result<bool, Error> {
     let begin = Instant::now();
     while begin.elapsed() < limit {
-        let row = monitor.query_one(query_limit, sql::WAITS_FOR, &[&pid]).await?;
+        let row = monitor
+            .query_one(query_limit, sql::WAITS_FOR, &[&pid])
+            .await?;
         if row.get::<_, Option<String>>(0).as_deref() == Some("SyncRep") {
             return Ok(true);
         }

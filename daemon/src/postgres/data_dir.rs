@@ -142,12 +142,16 @@ impl Postgres {
     /// Why the directory's version does not match the configured binaries, if it does not.
     pub(super) fn wrong_version(&self) -> Result<Option<String>, Error> {
         let Some(text) = durable_file::read(&self.data_path("PG_VERSION"))? else {
-            return Ok(Some("the directory is not empty but has no PG_VERSION file".to_owned()));
+            return Ok(Some(
+                "the directory is not empty but has no PG_VERSION file".to_owned(),
+            ));
         };
         let own = self.major();
         let found = text.trim();
         let is_wrong = Major::parse(&text) != Some(own);
-        Ok(is_wrong.then(|| format!("the data has major version {found}, but the binaries have version {own}")))
+        Ok(is_wrong.then(|| {
+            format!("the data has major version {found}, but the binaries have version {own}")
+        }))
     }
 
     pub(super) fn kind_by_control(&self, control: &Result<ControlData, Error>) -> DataDirKind {
@@ -381,7 +385,11 @@ impl Postgres {
 pub(super) fn segment_suffix(lsn: Lsn, segment_bytes: u64) -> String {
     let number = lsn.0 / segment_bytes;
     let segments_per_log_id = 0x1_0000_0000 / segment_bytes;
-    format!("{:08X}{:08X}", number / segments_per_log_id, number % segments_per_log_id)
+    format!(
+        "{:08X}{:08X}",
+        number / segments_per_log_id,
+        number % segments_per_log_id
+    )
 }
 
 /// Whether a history file is one of our placeholders: a fork at `0/0`, which PostgreSQL never writes.

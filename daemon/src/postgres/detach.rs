@@ -53,7 +53,9 @@ impl Postgres {
             // configuration before it can request a receiver. If it waits for something else (apply
             // delay, conflict), two further sleeps prove the same.
             let has_looped = match (before, processes::startup_turns(pid)) {
-                (Some((old_pid, before)), Some((new_pid, now))) => old_pid != new_pid || now >= before + 2,
+                (Some((old_pid, before)), Some((new_pid, now))) => {
+                    old_pid != new_pid || now >= before + 2
+                }
                 _ => false,
             };
             let mut has_reloaded = has_looped;

@@ -180,9 +180,16 @@ impl Postgres {
                 "host={socket} port={port} user={} dbname=postgres",
                 options.superuser
             );
-            tracing::info!(program = bootstrap.post_command[0], "running bootstrap.post_command");
-            self.run_own("bootstrap.post_command", &bootstrap.post_command, vec![conninfo])
-                .await?;
+            tracing::info!(
+                program = bootstrap.post_command[0],
+                "running bootstrap.post_command"
+            );
+            self.run_own(
+                "bootstrap.post_command",
+                &bootstrap.post_command,
+                vec![conninfo],
+            )
+            .await?;
         }
         let session = self.session().await?;
         let limit = self.limits().statement;
@@ -191,7 +198,12 @@ impl Postgres {
     }
 
     /// Runs a configured command with `extra_args` appended.
-    async fn run_own(&self, key: &str, command: &[String], extra_args: Vec<String>) -> Result<(), Error> {
+    async fn run_own(
+        &self,
+        key: &str,
+        command: &[String],
+        extra_args: Vec<String>,
+    ) -> Result<(), Error> {
         let Some((program, arguments)) = command.split_first() else {
             return Ok(());
         };

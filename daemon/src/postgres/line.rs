@@ -27,7 +27,10 @@ impl Line {
     /// Whether this lineage contains `timeline` up to `end`. `began` is the LSN at which that
     /// timeline forked, or `None` if it has no history file.
     pub fn has(&self, timeline: TimelineId, began: Option<Lsn>, end: Lsn) -> bool {
-        let index = self.history.iter().position(|entry| entry.parent == timeline);
+        let index = self
+            .history
+            .iter()
+            .position(|entry| entry.parent == timeline);
         let is_last = timeline == self.timeline;
         let index = index.or(is_last.then_some(self.history.len()));
         let Some(index) = index else {
@@ -55,12 +58,17 @@ impl Postgres {
     pub async fn line_of(&self, upstream: &Upstream) -> Result<Line, Error> {
         let reply = self.ask_upstream(upstream, "IDENTIFY_SYSTEM").await?;
         let malformed = || Error::SourceUnreachable {
-            why: format!("could not determine its timeline history; IDENTIFY_SYSTEM returned: {}", reply.trim()),
+            why: format!(
+                "could not determine its timeline history; IDENTIFY_SYSTEM returned: {}",
+                reply.trim()
+            ),
         };
         let mut columns = reply.trim().split('|');
         let (database, timeline, end) = (columns.next(), columns.next(), columns.next());
         let database = database.and_then(|field| field.parse().ok());
-        let timeline = timeline.and_then(|field| field.parse().ok()).map(TimelineId);
+        let timeline = timeline
+            .and_then(|field| field.parse().ok())
+            .map(TimelineId);
         let end = end.and_then(|field| field.parse().ok());
         let known = database.zip(timeline).zip(end);
         let ((database, timeline), end) = known.ok_or_else(malformed)?;
@@ -140,10 +148,7 @@ mod tests {
         let has = |timeline, began: Option<u64>, end| {
             lineage.has(TimelineId(timeline), began.map(Lsn), Lsn(end))
         };
-        assert!(
-            has(7, Some(100), 500),
-            "ends exactly at the fork"
-        );
+        assert!(has(7, Some(100), 500), "ends exactly at the fork");
         assert!(!has(7, Some(100), 501), "continues past the fork");
         assert!(has(8, Some(500), 900));
         assert!(!has(8, Some(600), 900), "same number, different fork");

@@ -75,7 +75,9 @@ impl Postgres {
         let control = self.control_data().await?;
         if control.state != "shut down" || control.checkpoint_timeline != timeline {
             let (state, actual_timeline) = (&control.state, control.checkpoint_timeline);
-            let why = format!("expected a cleanly shut down primary, but the state is `{state}` on timeline {actual_timeline}");
+            let why = format!(
+                "expected a cleanly shut down primary, but the state is `{state}` on timeline {actual_timeline}"
+            );
             return Err(Error::Unusable { why });
         }
         self.end_of_wal_on_disk(control.checkpoint, timeline).await

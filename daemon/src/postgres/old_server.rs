@@ -228,7 +228,10 @@ impl OldServer {
         // The postmaster exits last, unless it was killed.
         while let Some(pid) = any_process_in(&self.data_dir) {
             if begin.elapsed() > limit {
-                let why = format!("process {pid} is still running in {}", self.data_dir.display());
+                let why = format!(
+                    "process {pid} is still running in {}",
+                    self.data_dir.display()
+                );
                 return Err(Error::Unusable { why });
             }
             sleep(STEP).await;

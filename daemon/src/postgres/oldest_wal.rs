@@ -27,7 +27,9 @@ impl Postgres {
         observer.segment_bytes = Some(segment_bytes);
         let oldest = self
             .on_disk(move |postgres| {
-                let names = fs::read_dir(postgres.data_path("pg_wal")).into_iter().flatten();
+                let names = fs::read_dir(postgres.data_path("pg_wal"))
+                    .into_iter()
+                    .flatten();
                 let names = names
                     .flatten()
                     .filter_map(|entry| entry.file_name().into_string().ok());

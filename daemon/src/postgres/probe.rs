@@ -103,7 +103,9 @@ impl Postgres {
             written
         });
         match timeout(limit, worker).await {
-            Err(_) => Err(failed(format!("the write did not complete within {limit:?}"))),
+            Err(_) => Err(failed(format!(
+                "the write did not complete within {limit:?}"
+            ))),
             Ok(Err(error)) => Err(failed(error.to_string())),
             Ok(Ok(Err(error))) => Err(failed(error.to_string())),
             Ok(Ok(Ok(()))) => Ok(begin.elapsed()),

@@ -281,7 +281,9 @@ impl Postgres {
         if let Some((highest, _)) = known.last()
             && *highest >= timeline
         {
-            return Err(taken(format!("a history file for timeline {highest} already exists")));
+            return Err(taken(format!(
+                "a history file for timeline {highest} already exists"
+            )));
         }
         let own = known
             .iter()

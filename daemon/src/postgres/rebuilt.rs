@@ -98,16 +98,14 @@ impl Postgres {
         let mut dirs = self.clone_places()?;
         // A copy made by `clone_command` may link to tablespace directories of its own.
         let linked = tablespaces::linked(&dirs.data.clone);
-        dirs
-            .tablespaces
+        dirs.tablespaces
             .retain(|dir| !linked.contains(&dir.current));
         for home in linked
             .iter()
             .filter_map(|target| home_of(target, tablespaces::CLONE))
         {
             if !dirs.tablespaces.iter().any(|dir| dir.current == home) {
-                dirs
-                    .tablespaces
+                dirs.tablespaces
                     .push(tablespaces::tablespace(home.to_owned()));
             }
         }
@@ -120,7 +118,12 @@ impl Postgres {
         }
         // `ALTER SYSTEM` settings belong to the member, not to the backup.
         let auto_conf = durable_file::read(&self.data_path(AUTO_CONF))?.unwrap_or_default();
-        durable_file::write(&copy.join(AUTO_CONF), auto_conf.as_bytes(), 0o600, self.owner())?;
+        durable_file::write(
+            &copy.join(AUTO_CONF),
+            auto_conf.as_bytes(),
+            0o600,
+            self.owner(),
+        )?;
         if let Some(wal) = &dirs.wal {
             remove_tree(&wal.clone)?;
             self.move_wal_out(copy, &wal.clone)?;

@@ -63,7 +63,9 @@ impl Postgres {
             )));
         }
         if !control.has_checksums && !control.wal_log_hints {
-            return Err(needs_clone("neither data checksums nor wal_log_hints are enabled"));
+            return Err(needs_clone(
+                "neither data checksums nor wal_log_hints are enabled",
+            ));
         }
         self.write_config(&self.inputs())?; // creates the passfile
         // A missing privilege that pg_rewind discovers midway would force a clone.
@@ -108,19 +110,20 @@ impl Postgres {
         let Error::ToolFailed { output, exit, .. } = &error else {
             return Err(error); // killed or unknown: keep the marker
         };
-        let log =
-            durable_file::read_lossy(&self.state_path("pg_rewind.log"))?.unwrap_or_default();
+        let log = durable_file::read_lossy(&self.state_path("pg_rewind.log"))?.unwrap_or_default();
         // Missing output proves nothing: the log's volume may be full.
         let has_reported = matches!(exit, ToolExit::Code(_))
-            && ["error: ", "fatal: "]
-                .iter()
-                .any(|word| log.contains(word));
+            && ["error: ", "fatal: "].iter().any(|word| log.contains(word));
         if has_reported && !log.contains("connected to server") {
             self.put_standby_signal()?;
             self.clear_marker(Marker::Rewind)?;
-            return Err(Error::SourceUnreachable { why: output.clone() });
+            return Err(Error::SourceUnreachable {
+                why: output.clone(),
+            });
         }
-        Err(Error::NeedsClone { why: output.clone() })
+        Err(Error::NeedsClone {
+            why: output.clone(),
+        })
     }
 
     /// Erases the WAL of one of our timelines after the fork.
@@ -207,7 +210,11 @@ impl Postgres {
         let needed = names.len() as u64 * segment_bytes;
         let kept = super::data_dir::bytes_under(&root);
         if kept + needed > self.options().divergent_wal_cap_bytes {
-            tracing::warn!(needed, kept, "not saving divergent WAL: it would exceed the size limit");
+            tracing::warn!(
+                needed,
+                kept,
+                "not saving divergent WAL: it would exceed the size limit"
+            );
             return Ok(RewindOutcome {
                 divergent_wal: None,
                 saved_bytes: 0,

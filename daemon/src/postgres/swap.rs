@@ -163,9 +163,7 @@ impl Postgres {
             self.swap_inside(dir, old.as_deref(), is_new)?;
         } else {
             match &old {
-                Some(old) => {
-                    fs::rename(&dir.current, old).map_err(file("rename", &dir.current))?
-                }
+                Some(old) => fs::rename(&dir.current, old).map_err(file("rename", &dir.current))?,
                 None => remove_tree(&dir.current)?,
             }
             fs::rename(&dir.clone, &dir.current).map_err(file("rename", &dir.clone))?;

@@ -44,7 +44,10 @@ pub(super) fn move_all(data: &Path, from: Option<Shelf>, to: Option<Shelf>) -> R
         slot.is_some_and(|slot| home_of(path, slot.word()).is_some())
     };
     let mut moved = Vec::new();
-    for path in linked(data).into_iter().filter(|path| !is_in_slot(path, to)) {
+    for path in linked(data)
+        .into_iter()
+        .filter(|path| !is_in_slot(path, to))
+    {
         let home = match from {
             None => Some(path.as_path()),
             Some(slot) => home_of(&path, slot.word()),
@@ -103,12 +106,15 @@ impl Postgres {
             .split('\0')
             .map(|path| Path::new(path.trim_end_matches('\n')));
         let map = &self.options().tablespace_map;
-        let local = remote.filter(|location| location.is_absolute()).map(|remote| {
-            let mapped = map.iter().find(|(source, _)| source == remote);
-            mapped.map_or(remote, |(_, local)| local).to_owned()
-        });
+        let local = remote
+            .filter(|location| location.is_absolute())
+            .map(|remote| {
+                let mapped = map.iter().find(|(source, _)| source == remote);
+                mapped.map_or(remote, |(_, local)| local).to_owned()
+            });
         // Never move foreign data away: pg_basebackup rejects a non-empty directory instead.
-        local.filter(|home| !known.iter().any(|path| path.current == *home) && is_nothing(home))
+        local
+            .filter(|home| !known.iter().any(|path| path.current == *home) && is_nothing(home))
             .map(tablespace)
             .collect()
     }
@@ -150,8 +156,9 @@ impl Postgres {
         let data = self.options().data_dir.display().to_string();
         let own = ["--replaces", &data, "--within", suffix].map(str::to_owned);
         let map = self.options().tablespace_map.iter();
-        let map = map
-            .flat_map(|(remote, local)| ["--tablespace-mapping".to_owned(), mapping(remote, local)]);
+        let map = map.flat_map(|(remote, local)| {
+            ["--tablespace-mapping".to_owned(), mapping(remote, local)]
+        });
         own.into_iter().chain(map).collect()
     }
 }

@@ -308,7 +308,11 @@ mod tests {
         assert_eq!(start(&mut trials, "1PB", None), wanted);
         let got = start(&mut trials, "1PB", Some("could not map memory"));
         assert_eq!(got, parameters("128MB"));
-        assert_eq!(trials.refusal(&wanted), None, "not blamed before the fallback start succeeds");
+        assert_eq!(
+            trials.refusal(&wanted),
+            None,
+            "not blamed before the fallback start succeeds"
+        );
         trials.answered(Parameters::new());
         let refusal = trials.refusal(&wanted).expect("a refusal");
         assert_eq!(
@@ -360,7 +364,11 @@ mod tests {
             "256MB",
             Some("could not create any TCP/IP sockets"),
         );
-        assert_eq!(got, parameters("256MB"), "the configured parameters are tried again");
+        assert_eq!(
+            got,
+            parameters("256MB"),
+            "the configured parameters are tried again"
+        );
         trials.answered(Parameters::new());
         assert_eq!(trials.refusal(&parameters("256MB")), None);
     }
@@ -373,6 +381,10 @@ mod tests {
         let mut first = Trials::default();
         start(&mut first, "1PB", None);
         let got = start(&mut first, "1PB", Some("could not map memory"));
-        assert_eq!(got, parameters("1PB"), "there are no working parameters to fall back to");
+        assert_eq!(
+            got,
+            parameters("1PB"),
+            "there are no working parameters to fall back to"
+        );
     }
 }

@@ -136,9 +136,17 @@ mod tests {
         let (schedule, begin) = (Beat::default(), Instant::now());
         let ms = Duration::from_millis;
         schedule.begins(begin);
-        assert_eq!(schedule.answered_by(begin, Some(7)), None, "no full heartbeat was sent yet");
+        assert_eq!(
+            schedule.answered_by(begin, Some(7)),
+            None,
+            "no full heartbeat was sent yet"
+        );
         schedule.begins_whole(begin);
-        assert_eq!(schedule.answered_by(begin, Some(7)), None, "the commit index was not announced yet");
+        assert_eq!(
+            schedule.answered_by(begin, Some(7)),
+            None,
+            "the commit index was not announced yet"
+        );
         schedule.tells(Some(7));
         let newest = begin + ms(900);
         schedule.begins(newest);

@@ -31,7 +31,10 @@ impl Failure {
             }
             *slot = Some(cause.to_owned());
         }
-        tracing::error!(reason = cause, "fatal Raft error; this member stops participating");
+        tracing::error!(
+            reason = cause,
+            "fatal Raft error; this member stops participating"
+        );
         (self.on_failure)(cause);
     }
 

@@ -196,7 +196,11 @@ async fn look(state: &Doorway, join_client: &Caller) -> Option<String> {
         if member.name == state.own {
             return None;
         }
-        Some(join_client.probe(member.name.as_str(), &member.address).await)
+        Some(
+            join_client
+                .probe(member.name.as_str(), &member.address)
+                .await,
+        )
     }))
     .await;
     match judge(state, &answers) {
@@ -217,7 +221,10 @@ async fn look(state: &Doorway, join_client: &Caller) -> Option<String> {
             .await
             .err()
             .map(|error| format!("could not store the Raft identity: {error}")),
-        Finding::Complete => Some(format!("waiting for {} to form the Raft group", state.list.first())),
+        Finding::Complete => Some(format!(
+            "waiting for {} to form the Raft group",
+            state.list.first()
+        )),
     }
 }
 
@@ -272,7 +279,10 @@ fn judge(state: &Doorway, answers: &[Option<Result<v1::ProbeReply, String>>]) ->
 /// one may bootstrap the cluster, and any others must be its standbys.
 fn databases(adoptable: &[(String, u64)], standbys: &[(String, u64)]) -> Option<String> {
     let names = |databases_found: &[(String, u64)]| -> String {
-        let names: Vec<&str> = databases_found.iter().map(|(name, _)| name.as_str()).collect();
+        let names: Vec<&str> = databases_found
+            .iter()
+            .map(|(name, _)| name.as_str())
+            .collect();
         names.join(" and ")
     };
     if adoptable.len() > 1 {
@@ -359,7 +369,9 @@ mod tests {
     use super::databases;
 
     fn brought(names: &[(&str, u64)]) -> Vec<(String, u64)> {
-        let owned = names.iter().map(|(name, system_id)| ((*name).to_owned(), *system_id));
+        let owned = names
+            .iter()
+            .map(|(name, system_id)| ((*name).to_owned(), *system_id));
         owned.collect()
     }
 

@@ -180,7 +180,9 @@ impl Inbox {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
-            .ok_or_else(|| Refusal::NotNow("this member does not belong to a cluster yet".to_owned()))?;
+            .ok_or_else(|| {
+                Refusal::NotNow("this member does not belong to a cluster yet".to_owned())
+            })?;
         if let Err(refusal) = attached.check(&incoming) {
             self.say_once(incoming.from, &refusal);
             return Err(refusal);
@@ -208,7 +210,11 @@ impl Inbox {
         let mut logged = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.get(&from) != Some(cause) && logged.len() < REFUSED_MOST {
             logged.insert(from, cause.clone());
-            tracing::warn!(from, reason = "raft-refused", "refused Raft message from node {from}: {cause}");
+            tracing::warn!(
+                from,
+                reason = "raft-refused",
+                "refused Raft message from node {from}: {cause}"
+            );
         }
     }
 }

@@ -154,7 +154,11 @@ impl Machine {
                 }
                 let outcome = change::apply(&mut inner.state, log_id.index, &stamp);
                 for violation in change::invariants::check(&inner.state) {
-                    tracing::error!(index = log_id.index, reason = violation, "cluster state invariant violated");
+                    tracing::error!(
+                        index = log_id.index,
+                        reason = violation,
+                        "cluster state invariant violated"
+                    );
                 }
                 if outcome.is_ok() && matches!(stamp.command, Command::Grant(_)) {
                     inner.granter.granted();
@@ -284,7 +288,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
     ) -> Result<(), StorageError> {
         let bytes = snapshot.into_inner();
         let stored: Stored = codec::decode(&bytes).map_err(|error| {
-            let cause = format!("could not decode the Raft snapshot received from the leader: {error}");
+            let cause =
+                format!("could not decode the Raft snapshot received from the leader: {error}");
             self.failure.fail(&cause);
             let error = io::Error::other(cause);
             fault(

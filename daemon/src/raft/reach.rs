@@ -82,7 +82,9 @@ impl Reach {
         if since_tick > max_interval + times.election_max {
             self.resumed = Some(now);
         }
-        let silent_since = self.resumed.map_or(last_contact, |resumed| resumed.max(last_contact));
+        let silent_since = self
+            .resumed
+            .map_or(last_contact, |resumed| resumed.max(last_contact));
         let silent_for = now.saturating_duration_since(silent_since);
         if silent_for < times.election_max {
             self.settle(shared, now);

@@ -147,7 +147,10 @@ fn sweep_drafts(directory: &Path, file: &Held) -> io::Result<()> {
     }
     for item in fs::read_dir(directory)? {
         let path = item?.path();
-        if path.extension().is_some_and(|extension| extension == "generating") {
+        if path
+            .extension()
+            .is_some_and(|extension| extension == "generating")
+        {
             fs::remove_file(&path)?;
             tracing::info!(path = %path.display(), "removed incomplete sled snapshot from the Raft store");
         }

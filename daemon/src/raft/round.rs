@@ -110,7 +110,12 @@ impl Shared {
         // Let the ticker postpone its next heartbeat.
         self.wake.notify_one();
         let mut acknowledged = BTreeSet::from([own]);
-        let voters: BTreeSet<u64> = core_state.configurations.iter().flatten().copied().collect();
+        let voters: BTreeSet<u64> = core_state
+            .configurations
+            .iter()
+            .flatten()
+            .copied()
+            .collect();
         let mut answers: FuturesUnordered<_> = voters
             .iter()
             .filter(|voter| **voter != own)

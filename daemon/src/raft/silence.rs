@@ -93,12 +93,7 @@ impl Silence {
     /// Whether each of `nodes` acknowledged a message that was sent under `vote` at `since` or later.
     pub fn has_heard_all(&self, vote: Vote, nodes: &[u64], since: Instant) -> bool {
         let state = self.lock();
-        let answered = |node| {
-            state
-                .acknowledged
-                .get(node)
-                .is_some_and(|at| *at >= since)
-        };
+        let answered = |node| state.acknowledged.get(node).is_some_and(|at| *at >= since);
         state.vote == Some(vote) && nodes.iter().all(answered)
     }
 
@@ -140,7 +135,11 @@ impl Silence {
         if state.vote != Some(vote) {
             let was_suspended = state.silent.is_some();
             state.begin(vote, now);
-            return if was_suspended { Turn::Speak } else { Turn::Keep };
+            return if was_suspended {
+                Turn::Speak
+            } else {
+                Turn::Keep
+            };
         }
         let age = age.unwrap_or_default();
         let election = self.times.election();
@@ -175,7 +174,11 @@ impl Silence {
         let mut state = self.lock();
         let was_suspended = state.silent.is_some();
         *state = Hearing::default();
-        if was_suspended { Turn::Speak } else { Turn::Keep }
+        if was_suspended {
+            Turn::Speak
+        } else {
+            Turn::Keep
+        }
     }
 }
 

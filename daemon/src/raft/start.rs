@@ -182,7 +182,11 @@ struct Parts {
     was_pristine: bool,
 }
 
-async fn run(options: RaftOptions, inbox: Inbox, opened: Parts) -> Result<ClusterStore, StartError> {
+async fn run(
+    options: RaftOptions,
+    inbox: Inbox,
+    opened: Parts,
+) -> Result<ClusterStore, StartError> {
     let Parts {
         times,
         log,

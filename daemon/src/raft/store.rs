@@ -439,10 +439,16 @@ impl Asked<'_> {
             ));
         };
         if reign.epoch != self.epoch {
-            return refuse(format!("the current epoch is {}, not {}", reign.epoch, self.epoch));
+            return refuse(format!(
+                "the current epoch is {}, not {}",
+                reign.epoch, self.epoch
+            ));
         }
         if reign.holder != *self.member {
-            return refuse(format!("epoch {} is granted to {}", reign.epoch, reign.holder));
+            return refuse(format!(
+                "epoch {} is granted to {}",
+                reign.epoch, reign.holder
+            ));
         }
         if reign.incarnation != self.incarnation {
             return refuse(format!(

@@ -160,10 +160,16 @@ pub fn open(
         )
     };
     let Some(file_mark) = file_mark else {
-        return Err(context.damaged(&mark_path, "both slots of the mark file are invalid".to_owned()));
+        return Err(context.damaged(
+            &mark_path,
+            "both slots of the mark file are invalid".to_owned(),
+        ));
     };
     if !had_log && file_mark.sequence > 0 {
-        let why = format!("the file is missing, but the mark file records {} writes", file_mark.sequence);
+        let why = format!(
+            "the file is missing, but the mark file records {} writes",
+            file_mark.sequence
+        );
         return Err(context.rolled_back(&log_path.join("db"), why));
     }
     let mut records =
@@ -252,7 +258,12 @@ impl Opening<'_> {
             if let Some(index) = key.strip_prefix(key::ENTRY) {
                 let index = <[u8; 8]>::try_from(index)
                     .map(u64::from_be_bytes)
-                    .map_err(|_| self.damaged(log, format!("invalid log entry key \"{}\"", key.escape_ascii())))?;
+                    .map_err(|_| {
+                        self.damaged(
+                            log,
+                            format!("invalid log entry key \"{}\"", key.escape_ascii()),
+                        )
+                    })?;
                 let what = format!("entry {index}");
                 let entry: Entry = self.record(log, &what, value)?;
                 if entry.log_id.index != index {
@@ -267,7 +278,9 @@ impl Opening<'_> {
                 key::COMMITTED => {
                     contents.committed = Some(self.record(log, "the committed index", value)?);
                 }
-                key::PURGED => contents.purged = Some(self.record(log, "the purge point", value)?),
+                key::PURGED => {
+                    contents.purged = Some(self.record(log, "the purge point", value)?)
+                }
                 key::IDENTITY => contents.identity = Some(self.record(log, "identity", value)?),
                 key::MARK => contents.mark = self.record(log, "the store mark", value)?,
                 _ => {
@@ -310,8 +323,13 @@ impl Opening<'_> {
         }
         let mut expected = contents.purged.map(|purged| purged.index + 1);
         for index in contents.entries.keys() {
-            if expected.is_some_and(|expected| expected != *index) || (expected.is_none() && *index != 0) {
-                let why = format!("entry {} is missing before entry {index}", expected.unwrap_or(0));
+            if expected.is_some_and(|expected| expected != *index)
+                || (expected.is_none() && *index != 0)
+            {
+                let why = format!(
+                    "entry {} is missing before entry {index}",
+                    expected.unwrap_or(0)
+                );
                 return Err(self.damaged(log, why));
             }
             expected = Some(index + 1);

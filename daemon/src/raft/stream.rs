@@ -158,7 +158,9 @@ impl Carrier {
     ) -> Result<Streaming<v1::AppendStreamReply>, tonic::Status> {
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
         let proof = self.opening.proof.parse();
-        let proof = proof.map_err(|_| tonic::Status::internal("the authentication proof is not valid gRPC metadata"))?;
+        let proof = proof.map_err(|_| {
+            tonic::Status::internal("the authentication proof is not valid gRPC metadata")
+        })?;
         request.metadata_mut().insert(PROOF_KEY, proof);
         let mut client = RaftClient::new(self.opening.channel.clone());
         Ok(client.append_stream(request).await?.into_inner())
@@ -278,7 +280,10 @@ mod tests {
         let answer = Some(answer);
         task.put(Parcel { request, answer }, &sender);
         assert!(task.waiting.is_empty());
-        assert!(messages.try_recv().is_err(), "the abandoned message was sent");
+        assert!(
+            messages.try_recv().is_err(),
+            "the abandoned message was sent"
+        );
 
         let request = v1::RaftRequest::default();
         let answer = None;

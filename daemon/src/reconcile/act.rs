@@ -84,10 +84,7 @@ impl Error {
 }
 
 pub(super) fn doing(operation: &'static str) -> impl FnOnce(postgres::Error) -> Error {
-    move |source| Error::Postgres {
-        operation,
-        source,
-    }
+    move |source| Error::Postgres { operation, source }
 }
 
 /// The outcome of a successful action, for the member loop to record.
@@ -228,8 +225,13 @@ impl Actor {
             Action::StopDiverged if mutants::is_on(Mutant::FollowsBeforeProof) => {
                 match context.state.followable() {
                     Some(epoch_state) => {
-                        self.attach(&epoch_state.holder, epoch_state.epoch, WalFrom::Primary, &context)
-                            .await
+                        self.attach(
+                            &epoch_state.holder,
+                            epoch_state.epoch,
+                            WalFrom::Primary,
+                            &context,
+                        )
+                        .await
                     }
                     None => Ok(Done::Plain),
                 }
@@ -392,7 +394,10 @@ impl Actor {
     /// Kills PostgreSQL. An epoch held by this member is marked as used first, so that a restart
     /// cannot promote under it again.
     async fn fence(&self, reason: &str, state: &ClusterState) -> Result<Done, Error> {
-        let held = state.reign.as_ref().filter(|epoch_state| epoch_state.holder == self.me);
+        let held = state
+            .reign
+            .as_ref()
+            .filter(|epoch_state| epoch_state.holder == self.me);
         if let Some(epoch_state) = held {
             let epoch = epoch_state.epoch;
             // The kill must not wait for the disk, which may be the reason for the fence.

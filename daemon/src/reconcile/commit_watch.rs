@@ -66,13 +66,18 @@ impl Chores {
                 Ok(found_now) => {
                     let overrides = recent.with(found_now, now());
                     if overrides != found.overrides && !overrides.is_empty() {
-                        tracing::warn!(overrides = overrides.join("; "), "synchronous_commit is overridden; these commits do not wait for a \
-                         synchronous standby");
+                        tracing::warn!(
+                            overrides = overrides.join("; "),
+                            "synchronous_commit is overridden; these commits do not wait for a \
+                         synchronous standby"
+                        );
                     }
                     found.overrides = overrides;
                     found.is_known = true;
                 }
-                Err(error) => tracing::debug!(%error, "could not check for synchronous_commit overrides"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not check for synchronous_commit overrides")
+                }
             }
             self.findings.set_commits(found);
         }

@@ -38,7 +38,10 @@ impl Foresight for BoardForesight {
         let (obstacle, (verdict, mut assessment)) = status.look(now(), |view| {
             (decide::explain::obstacle(view), decide::explain(view))
         });
-        let lost_primary = status.state.granted().map(|epoch_state| &epoch_state.holder);
+        let lost_primary = status
+            .state
+            .granted()
+            .map(|epoch_state| &epoch_state.holder);
         let (code, text) = match obstacle {
             Some(obstacle) => {
                 let blocked = assessment.candidates.drain(..);
@@ -60,7 +63,10 @@ impl Foresight for BoardForesight {
 
     fn candidates(&self, status: &Board) -> Vec<Candidate> {
         let (_, assessment) = status.look(now(), decide::explain);
-        let holder = status.state.granted().map(|epoch_state| epoch_state.holder.clone());
+        let holder = status
+            .state
+            .granted()
+            .map(|epoch_state| epoch_state.holder.clone());
         let eligible = assessment.candidates.iter().map(|candidate| Candidate {
             member: candidate.seal.member.clone(),
             reasons: Vec::new(),

@@ -31,7 +31,13 @@ impl Actor {
         }
         self.poolers.pause(&request).await;
         let started = Instant::now();
-        let log_step = |what| tracing::debug!(what, ms = milliseconds(started.elapsed()), "switchover drain step finished");
+        let log_step = |what| {
+            tracing::debug!(
+                what,
+                ms = milliseconds(started.elapsed()),
+                "switchover drain step finished"
+            )
+        };
         self.postgres
             .close_gate()
             .await
@@ -79,7 +85,8 @@ impl Actor {
         let name = format!("{to}~");
         loop {
             let progress = self.postgres.look_at_drain(&name).await;
-            let progress = progress.map_err(doing("check the flush position of the switchover target"))?;
+            let progress =
+                progress.map_err(doing("check the flush position of the switchover target"))?;
             if progress.clients > 0 {
                 return Ok(None);
             }

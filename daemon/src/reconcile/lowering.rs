@@ -50,7 +50,9 @@ impl Actor {
     ) -> Result<Done, Error> {
         let inputs = self.inputs(&context.state);
         let recorded = self.postgres.lower_parameters(&inputs, timeline, start);
-        let end = recorded.await.map_err(doing("record the lowered parameters"))?;
+        let end = recorded
+            .await
+            .map_err(doing("record the lowered parameters"))?;
         tracing::info!(from = %start, lsn = %end, "recorded the lowered parameters in the WAL");
         Ok(Done::Lowered(end))
     }

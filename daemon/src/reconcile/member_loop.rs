@@ -193,7 +193,9 @@ impl MemberLoop {
             .unwrap_or_default();
         memory.learn(&self.who.me, &observation, &durable);
         let start_error = || self.server_error("PostgreSQL exited during startup");
-        memory.retries.observe(&observation.postgres, now(), start_error);
+        memory
+            .retries
+            .observe(&observation.postgres, now(), start_error);
         let high_water = self.high_water.of(durable.incarnation);
         if memory
             .seal
@@ -253,11 +255,26 @@ impl MemberLoop {
             };
         }
         self.tell_callbacks(&view);
-        self.publish(memory, &observation, &durable, &verdict, busy, &applied, times);
+        self.publish(
+            memory,
+            &observation,
+            &durable,
+            &verdict,
+            busy,
+            &applied,
+            times,
+        );
         if !touches_nothing(&verdict.action) {
             memory.last_look = None;
         }
-        self.start(memory, running, outcome_sender, verdict, &applied.state, times)
+        self.start(
+            memory,
+            running,
+            outcome_sender,
+            verdict,
+            &applied.state,
+            times,
+        )
     }
 
     async fn look(&self) -> Observation {
@@ -330,7 +347,10 @@ impl MemberLoop {
             if !is_fence || is_fencing {
                 return current.pace(state);
             }
-            tracing::warn!(action = word(&current.action), "action interrupted to fence PostgreSQL");
+            tracing::warn!(
+                action = word(&current.action),
+                "action interrupted to fence PostgreSQL"
+            );
             current.task.abort();
             *running = None;
         }
@@ -349,7 +369,11 @@ impl MemberLoop {
             // This action writes WAL beyond the sealed position.
             memory.seal = None;
         }
-        let (actor, outcome_sender, action) = (actor.clone(), outcome_sender.clone(), verdict.action.clone());
+        let (actor, outcome_sender, action) = (
+            actor.clone(),
+            outcome_sender.clone(),
+            verdict.action.clone(),
+        );
         let released = released_epoch(&action);
         let task = tokio::spawn(async move {
             let started_at = Instant::now();

@@ -182,7 +182,9 @@ impl Memory {
             return None;
         };
         let standbys = self.standbys.as_ref()?;
-        if !standbys.is_of(quorum_status.epoch, primary) || quorum_status.started_unix_ms != primary.started_unix_ms {
+        if !standbys.is_of(quorum_status.epoch, primary)
+            || quorum_status.started_unix_ms != primary.started_unix_ms
+        {
             return None;
         }
         let mut rules = state.live_rules.iter().rev();

@@ -109,8 +109,11 @@ impl Actor {
                 Ok(done)
             }
             Ok(promotion) => {
-                self.give_up(format!("the new timeline forked at {}, expected {start}", promotion.fork))
-                    .await
+                self.give_up(format!(
+                    "the new timeline forked at {}, expected {start}",
+                    promotion.fork
+                ))
+                .await
             }
             Err(source) => self.failed(source).await,
         }
@@ -161,7 +164,8 @@ impl Actor {
         let mut applied = self.applied.clone();
         let is_activated = |applied: &Arc<AppliedState>| {
             let epoch_state = applied.state.granted();
-            epoch_state.is_some_and(|epoch_state| epoch_state.epoch == epoch && epoch_state.is_activated)
+            epoch_state
+                .is_some_and(|epoch_state| epoch_state.epoch == epoch && epoch_state.is_activated)
         };
         let activated = applied.wait_for(is_activated);
         if !matches!(timeout(ACTIVATED_SOON, activated).await, Ok(Ok(_))) {
@@ -267,7 +271,11 @@ impl Actor {
             let applied = self.applied.clone();
             tokio::spawn(async move {
                 sleep(CLIENTS_FIRST).await;
-                let current_timeline = applied.borrow().state.granted().map(|epoch_state| epoch_state.timeline);
+                let current_timeline = applied
+                    .borrow()
+                    .state
+                    .granted()
+                    .map(|epoch_state| epoch_state.timeline);
                 if current_timeline == Some(timeline) {
                     let _ = postgres.keep_parent(timeline).await;
                 }

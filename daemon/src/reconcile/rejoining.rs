@@ -125,12 +125,16 @@ impl Actor {
         match result {
             Err(error) if has_archive && !is_attached => {
                 let why = crate::telemetry::chain(&error);
-                tracing::warn!(why, "could not compare timelines with the upstream; continuing from its WAL archive");
+                tracing::warn!(
+                    why,
+                    "could not compare timelines with the upstream; continuing from its WAL archive"
+                );
                 Ok(true)
             }
             Ok(true) if has_archive && is_attached => Err(Error::Unknown(
                 "the upstream cluster's primary is reachable, but neither it nor its archive \
-                 has the next WAL yet".to_owned(),
+                 has the next WAL yet"
+                    .to_owned(),
             )),
             result => result,
         }
@@ -150,9 +154,13 @@ impl Actor {
 
     /// `restore_command` of a standby that follows the primary of `state`.
     fn fetch_command(&self, state: &ClusterState) -> Result<String, Error> {
-        let unknown =
-            || Error::Unknown("could not build restore_command: the timeline, system identifier or archive is \
-             unknown".to_owned());
+        let unknown = || {
+            Error::Unknown(
+                "could not build restore_command: the timeline, system identifier or archive is \
+             unknown"
+                    .to_owned(),
+            )
+        };
         let timeline = state.followable().ok_or_else(unknown)?.timeline;
         if let Some(external) = &self.postgres.options().external_restore_command {
             return Ok(format!("{external} --timeline {timeline} %f \"%p\""));
@@ -200,14 +208,20 @@ impl Actor {
             .min_recovery_timeline
             .unwrap_or(control.checkpoint_timeline);
         let epoch_state = context.state.followable();
-        let target = epoch_state.map(|epoch_state| epoch_state.timeline).unwrap_or(timeline);
+        let target = epoch_state
+            .map(|epoch_state| epoch_state.timeline)
+            .unwrap_or(timeline);
         let fork = match context
             .state
             .ledger
             .relation(timeline, control.min_recovery_end, target)
         {
             cluster_core::model::ledger::Relation::Diverged { fork } => fork,
-            _ => return Err(Error::Unknown("the data directory has not diverged, so no rewind is needed".to_owned())),
+            _ => {
+                return Err(Error::Unknown(
+                    "the data directory has not diverged, so no rewind is needed".to_owned(),
+                ));
+            }
         };
         let left = context.state.ledger.left_behind(timeline, target, fork);
         match self.postgres.rewind(&upstream, &left, fork).await {
@@ -376,7 +390,8 @@ impl Actor {
             .map_err(doing("write the configuration"))?;
         let epoch_state = context.state.reign.as_ref();
         let is_standby_cluster = context.state.settings.standby_cluster.is_some();
-        let epoch_state = epoch_state.filter(|epoch_state| epoch_state.epoch == epoch && !is_standby_cluster);
+        let epoch_state =
+            epoch_state.filter(|epoch_state| epoch_state.epoch == epoch && !is_standby_cluster);
         let wanted = context.state.system_identifier.zip(epoch_state);
         let wanted = wanted.map(|(database, epoch_state)| CopyOf {
             database,
@@ -412,7 +427,10 @@ impl Actor {
             && repository.is_some()
             && source == Source::Any
         {
-            tracing::warn!(why, "the upstream is unreachable; cloning from its backup repository");
+            tracing::warn!(
+                why,
+                "the upstream is unreachable; cloning from its backup repository"
+            );
             if let Ok(done) = self
                 .copy_beside(from_repository, epoch, request.as_ref(), &context)
                 .await?

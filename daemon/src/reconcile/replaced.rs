@@ -43,7 +43,9 @@ impl Chores {
                 Ok(has_removed) => {
                     is_clean = true;
                     if has_removed {
-                        tracing::info!("the clone is in sync; removed the data directory that it replaced");
+                        tracing::info!(
+                            "the clone is in sync; removed the data directory that it replaced"
+                        );
                     }
                 }
                 Err(error) => {
@@ -57,7 +59,11 @@ impl Chores {
     /// Always false while a restore can be undone, so that nothing is removed.
     fn is_in_sync(&self) -> bool {
         let state = &self.state.borrow().state;
-        if state.restore.as_ref().is_some_and(|restore| restore.is_open()) {
+        if state
+            .restore
+            .as_ref()
+            .is_some_and(|restore| restore.is_open())
+        {
             return false;
         }
         match &*self.seen.borrow() {
@@ -69,6 +75,9 @@ impl Chores {
 }
 
 fn streams(standby: &Standby) -> bool {
-    let receiver = standby.receiver.as_ref().filter(|receiver| receiver.is_streaming);
+    let receiver = standby
+        .receiver
+        .as_ref()
+        .filter(|receiver| receiver.is_streaming);
     receiver.is_some_and(|receiver| receiver.flushed.bytes_behind(receiver.latest_end) < IN_SYNC)
 }

@@ -254,8 +254,10 @@ impl RuleKeeper {
             SetterStep::Canary => {
                 server.canary_waited = self.postgres.canary_waits(CANARY_LIMIT).await?;
                 if !server.canary_waited {
-                    tracing::warn!("a test commit did not wait: not all backends have reloaded \
-                     synchronous_standby_names yet");
+                    tracing::warn!(
+                        "a test commit did not wait: not all backends have reloaded \
+                     synchronous_standby_names yet"
+                    );
                 }
             }
             SetterStep::Set { rule, text } => {
@@ -298,7 +300,8 @@ impl RuleKeeper {
                 );
             }
             SetterStep::Poisoned { name } => {
-                let why = format!("standby {name} reports a flush position beyond the primary's WAL");
+                let why =
+                    format!("standby {name} reports a flush position beyond the primary's WAL");
                 tracing::error!(name, flushed = %primary.flushed, "{why}");
                 self.postgres.kill(&why).await?;
             }
@@ -358,7 +361,10 @@ impl RuleKeeper {
             return self.postgres.kill(&why).await;
         }
         if server.ended_at.elapsed() > TAKE_LIMIT {
-            tracing::info!(names = names.join(", "), "terminating WAL senders that still use an older sync quorum");
+            tracing::info!(
+                names = names.join(", "),
+                "terminating WAL senders that still use an older sync quorum"
+            );
             self.postgres.end_walsenders(&names).await?;
             server.ended_at = Instant::now();
         }
@@ -378,7 +384,10 @@ impl RuleKeeper {
     /// Writes a commit if needed: a standby shows that it streams by replaying WAL newer than its
     /// connection.
     async fn nudge_for_proof(&self, server: &mut Memory, report: &MemberReport) {
-        let wants = report.sync.as_ref().is_some_and(|sync| sync.wants_a_commit());
+        let wants = report
+            .sync
+            .as_ref()
+            .is_some_and(|sync| sync.wants_a_commit());
         if wants && server.nudged_at.elapsed() >= NUDGE_EVERY {
             self.nudge(server).await;
         }

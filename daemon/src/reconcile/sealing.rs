@@ -193,7 +193,9 @@ impl Actor {
         loop {
             let observation = observe(&self.postgres, &self.guard).await;
             let PostgresStatus::Standby(standby) = observation.postgres else {
-                return Err(Error::Unknown("PostgreSQL is no longer a standby".to_owned()));
+                return Err(Error::Unknown(
+                    "PostgreSQL is no longer a standby".to_owned(),
+                ));
             };
             // Without SQL the replay position lags. The next seal verifies the result in any case,
             // and the loop unblocks replay if it is held.

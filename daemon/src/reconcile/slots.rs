@@ -41,7 +41,8 @@ impl Silence {
     fn lasts(&mut self, tasks: &Chores, state: &ClusterState) -> BTreeMap<MemberName, Duration> {
         let now = Instant::now();
         let merged = tasks.merged.borrow();
-        let is_reachable = |name: &MemberName| merged.get(name).is_some_and(|seen| seen.age < HEARD);
+        let is_reachable =
+            |name: &MemberName| merged.get(name).is_some_and(|seen| seen.age < HEARD);
         for (name, _) in state.databases() {
             if is_reachable(name) {
                 self.0.remove(name);
@@ -121,7 +122,9 @@ impl Chores {
                     write(&file, &known).await;
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "could not maintain the permanent replication slots"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not maintain the permanent replication slots")
+                }
             }
         }
     }

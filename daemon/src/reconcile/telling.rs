@@ -67,7 +67,10 @@ impl MemberLoop {
         let mut health = self.findings.health();
         health.feature_version = Some(FEATURE_VERSION);
         health.raft_election_ms = Some(milliseconds(self.store.timers().election()));
-        health.keeps_aside = durable.aside.as_ref().and_then(|aside| aside.whole().cloned());
+        health.keeps_aside = durable
+            .aside
+            .as_ref()
+            .and_then(|aside| aside.whole().cloned());
         health.is_leaving = *self.leaving.borrow();
         let mut reasons = not_promotable(memory, &observation.postgres, &health);
         if !applied.state.settings.accept_other_collations {
@@ -145,10 +148,9 @@ fn server(view: &MemberView<'_>) -> Server {
         },
         PostgresStatus::Primary(primary) => {
             let epoch = view.durable.promoted;
-            let is_ours = view
-                .state
-                .granted()
-                .is_some_and(|epoch_state| epoch_state.holder == *view.me && epoch_state.epoch == epoch);
+            let is_ours = view.state.granted().is_some_and(|epoch_state| {
+                epoch_state.holder == *view.me && epoch_state.epoch == epoch
+            });
             if is_ours && view.holder.may_serve(epoch, view.now, &view.times) {
                 Server::Primary {
                     started_unix_ms: primary.started_unix_ms,

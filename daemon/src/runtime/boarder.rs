@@ -136,7 +136,9 @@ impl Boarder {
     fn has_news(&self) -> bool {
         let report = self.report.borrow();
         let status = self.board.borrow();
-        report.as_ref().is_some_and(|latest| is_news(&status.own, latest))
+        report
+            .as_ref()
+            .is_some_and(|latest| is_news(&status.own, latest))
     }
 
     fn make(&self, merged_at: Moment, elections_won: u64) -> Board {
@@ -224,10 +226,7 @@ fn copy_line(copy: &RepositoryCopy) -> Option<VerdictLine> {
     Some(VerdictLine {
         rule: "backup-copy".to_owned(),
         code: "copy-failed".to_owned(),
-        text: format!(
-            "repository copy {} is incomplete: {error}",
-            copy.repository
-        ),
+        text: format!("repository copy {} is incomplete: {error}", copy.repository),
         since: copy.since,
     })
 }

@@ -210,7 +210,8 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
         applied: store.watch(),
         callbacks: components.callbacks.clone(),
         poolers: components.poolers.clone(),
-        repository: (components.planner.clone()).map(|planner| Arc::new(planner) as Arc<dyn Repository>),
+        repository: (components.planner.clone())
+            .map(|planner| Arc::new(planner) as Arc<dyn Repository>),
         followed: followed_programs(config)
             .map(|programs| Arc::new(backup::Followed(programs)) as Arc<dyn Repository>),
         prefers_repository: config
@@ -270,7 +271,10 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
         me: config.name.clone(),
         postgres: server.as_ref().map(|(postgres, _, _)| postgres.clone()),
         folder: snapshot::folder(&config.state_dir),
-        repository: config.backup.as_ref().map(|backup| backup.repository.clone()),
+        repository: config
+            .backup
+            .as_ref()
+            .map(|backup| backup.repository.clone()),
         board: components.board.subscribe(),
         is_current: is_current.subscribe(),
         propose: Arc::clone(&backend) as Arc<dyn Propose>,
@@ -368,7 +372,10 @@ pub(super) fn start_loops(components: Built) -> (Running, Hold, snapshot::Place)
         kept: quorum_status.subscribe(),
         merged: merged.subscribe(),
         is_current: is_current.subscribe(),
-        clones_in_place: config.postgres.as_ref().is_some_and(|postgres| postgres.clone_in_place),
+        clones_in_place: config
+            .postgres
+            .as_ref()
+            .is_some_and(|postgres| postgres.clone_in_place),
         leaving: components.leaving.subscribe(),
         callbacks: components.callbacks,
         outlets: Outlets {

@@ -123,7 +123,9 @@ pub async fn run(inputs: Given, io_runtime: Handle) -> anyhow::Result<()> {
         }
         (Some(_) | None, _) => None,
     };
-    let (backups, archive) = backups.map(|started| (started.backups, started.archive)).unzip();
+    let (backups, archive) = backups
+        .map(|started| (started.backups, started.archive))
+        .unzip();
     let options = api::Options {
         http: config.listen.http.to_string(),
         grpc: config.listen.grpc.to_string(),

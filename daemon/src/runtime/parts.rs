@@ -48,7 +48,10 @@ pub(super) fn start_callbacks(
 pub(super) async fn open_postgres(
     config: Config,
 ) -> anyhow::Result<(Postgres, Arc<GuardSupervisor>, Guard)> {
-    let postgres = config.postgres.as_ref().context("a witness has no PostgreSQL")?;
+    let postgres = config
+        .postgres
+        .as_ref()
+        .context("a witness has no PostgreSQL")?;
     let secret = |secret: &crate::config::Secret| Secret::new(secret.expose());
     let role = |role: &crate::config::RoleConfig| Role {
         name: role.name.clone(),
@@ -182,7 +185,10 @@ pub(super) fn raft_options(config: &Config, data_dir: DataDir, tls: Option<&Tls>
 
 /// The default encryption recipients for a snapshot.
 pub(super) fn backup_recipients(config: &Config) -> Vec<String> {
-    let readers = config.backup.iter().flat_map(|backup| &backup.options.recipients);
+    let readers = config
+        .backup
+        .iter()
+        .flat_map(|backup| &backup.options.recipients);
     readers.map(ToString::to_string).collect()
 }
 

@@ -17,8 +17,10 @@ impl Signals {
     pub(super) fn new(reexec: Anew) -> anyhow::Result<Signals> {
         use tokio::signal::unix::{SignalKind, signal};
         Ok(Signals {
-            terminate: signal(SignalKind::terminate()).context("could not install the SIGTERM handler")?,
-            interrupt: signal(SignalKind::interrupt()).context("could not install the SIGINT handler")?,
+            terminate: signal(SignalKind::terminate())
+                .context("could not install the SIGTERM handler")?,
+            interrupt: signal(SignalKind::interrupt())
+                .context("could not install the SIGINT handler")?,
             hangup: signal(SignalKind::hangup()).context("could not install the SIGHUP handler")?,
             anew: reexec,
         })

@@ -163,7 +163,11 @@ impl Keeper {
             let entry = entry.map_err(failed)?;
             let metadata = entry.metadata().map_err(failed)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let size = if metadata.is_file() { metadata.len() } else { 0 };
+            let size = if metadata.is_file() {
+                metadata.len()
+            } else {
+                0
+            };
             files.insert(name, size);
         }
         Ok(files)
@@ -193,8 +197,12 @@ impl Keeper {
         let member = status.state.members.get(&self.place.me);
         let member = member.ok_or("this member is not in the cluster state yet")?;
         let (postgres, timeline, lsn) = match &own.postgres {
-            PostgresStatus::Primary(server) => ("primary", Some(server.timeline), Some(server.flushed)),
-            PostgresStatus::Standby(server) => ("standby", Some(server.timeline), Some(server.end_of_wal())),
+            PostgresStatus::Primary(server) => {
+                ("primary", Some(server.timeline), Some(server.flushed))
+            }
+            PostgresStatus::Standby(server) => {
+                ("standby", Some(server.timeline), Some(server.end_of_wal()))
+            }
             PostgresStatus::Stopped(server) => ("stopped", Some(server.checkpoint_timeline), None),
             PostgresStatus::Empty => ("empty", None, None),
             PostgresStatus::Starting { .. } => ("starting", None, None),

@@ -52,9 +52,15 @@ pub fn spool(id: &SnapshotId) -> String {
 
 /// The next step, or `None` if there is nothing to do.
 pub fn next(inputs: &Seen<'_>) -> Option<Step> {
-    let open = inputs.state.snapshots.iter().find(|(_, snapshot)| snapshot.is_open());
+    let open = inputs
+        .state
+        .snapshots
+        .iter()
+        .find(|(_, snapshot)| snapshot.is_open());
     let open_step = open.and_then(|(id, snapshot)| open_step(inputs, id, snapshot));
-    open_step.or_else(|| lost(inputs)).or_else(|| left_over(inputs))
+    open_step
+        .or_else(|| lost(inputs))
+        .or_else(|| left_over(inputs))
 }
 
 fn open_step(inputs: &Seen<'_>, id: &SnapshotId, snapshot: &Snapshot) -> Option<Step> {
@@ -66,7 +72,10 @@ fn open_step(inputs: &Seen<'_>, id: &SnapshotId, snapshot: &Snapshot) -> Option<
     }
     Some(match inputs.files.contains_key(&begun(id)) {
         true => {
-            let why = format!("clusterd on {} stopped while taking the snapshot", inputs.me);
+            let why = format!(
+                "clusterd on {} stopped while taking the snapshot",
+                inputs.me
+            );
             Step::Fail(id.clone(), why)
         }
         false => Step::Take(id.clone()),
@@ -149,7 +158,10 @@ mod tests {
             epoch: Epoch(1),
             recipients: Vec::new(),
             asked: BTreeSet::from([name("a"), name("b")]),
-            parts: parts.iter().map(|member| (name(member), part.clone())).collect(),
+            parts: parts
+                .iter()
+                .map(|member| (name(member), part.clone()))
+                .collect(),
             stage,
         };
         ClusterState {
@@ -179,7 +191,10 @@ mod tests {
         let files = [(begun(&id()), 0)];
         assert_eq!(ask("b", &described, &files, true), None);
         let failed_step = ask("b", &described, &files, false);
-        assert!(matches!(failed_step, Some(Step::Fail(..))), "{failed_step:?}");
+        assert!(
+            matches!(failed_step, Some(Step::Fail(..))),
+            "{failed_step:?}"
+        );
     }
 
     #[test]
@@ -195,7 +210,11 @@ mod tests {
         let whole = state(Stage::Completed(file_of(7)), &["b"]);
         let present = [(file(&id()), 7)];
         assert_eq!(ask("b", &whole, &present, false), None);
-        assert_eq!(ask("a", &whole, &[], false), None, "only the taker keeps the file");
+        assert_eq!(
+            ask("a", &whole, &[], false),
+            None,
+            "only the taker keeps the file"
+        );
         for files in [vec![], vec![(file(&id()), 6)]] {
             let lost = ask("b", &whole, &files, false);
             assert!(matches!(lost, Some(Step::Lose(..))), "{files:?}: {lost:?}");

@@ -86,8 +86,12 @@ impl Taker {
         }
         // Wait for the local state, or the loop would treat the snapshot as abandoned.
         let mut status = self.place.board.clone();
-        let is_over =
-            |state: &ClusterState| state.snapshots.get(&self.id).is_none_or(|snapshot| !snapshot.is_open());
+        let is_over = |state: &ClusterState| {
+            state
+                .snapshots
+                .get(&self.id)
+                .is_none_or(|snapshot| !snapshot.is_open())
+        };
         let _ = status.wait_for(|status| is_over(&status.state)).await;
     }
 
@@ -231,7 +235,10 @@ impl Taker {
     async fn parts(&self) -> Result<(), String> {
         let mut status = self.place.board.clone();
         let is_ready = |state: &ClusterState| match self.record(state) {
-            Ok(record) => record.asked.iter().all(|member| record.parts.contains_key(member)),
+            Ok(record) => record
+                .asked
+                .iter()
+                .all(|member| record.parts.contains_key(member)),
             Err(_) => true,
         };
         let ready = status.wait_for(|status| is_ready(&status.state));

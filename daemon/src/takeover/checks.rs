@@ -108,7 +108,9 @@ fn parameters(input: &Situation<'_>, findings: &mut Findings) {
             _ if parameters::managed(&name).is_some() => {
                 findings.replaced.push((name, value.clone()));
             }
-            Some(own) if own != value => findings.overruled.push((name, value.clone(), own.clone())),
+            Some(own) if own != value => {
+                findings.overruled.push((name, value.clone(), own.clone()))
+            }
             None if let Some(problem) = parameters::problem(&name, value) => refuse(
                 &mut findings.refused,
                 format!("the old server sets {name} = {value}: {problem}"),
@@ -261,7 +263,9 @@ fn warn(input: &Situation<'_>, warnings: &mut Vec<String>) {
     } = input;
     let value = |name: &str| {
         let found = facts.parameters.iter().find(|old| old.name == name);
-        found.map(|old| old.value.as_str()).filter(|v| !v.is_empty())
+        found
+            .map(|old| old.value.as_str())
+            .filter(|v| !v.is_empty())
     };
     if *port != postgres.port {
         warnings.push(format!(
@@ -284,12 +288,15 @@ fn warn(input: &Situation<'_>, warnings: &mut Vec<String>) {
         ));
     }
     if facts.major() < 15 {
-        warnings.push("on this major version, the restart resets the cumulative statistics".to_owned());
+        warnings
+            .push("on this major version, the restart resets the cumulative statistics".to_owned());
     }
     if let Some(names) = value("synchronous_standby_names") {
         let settings = &config.settings;
         let consequence = match settings.mode {
-            Mode::Async => "commits will not wait for any standby (settings.mode = \"async\")".to_owned(),
+            Mode::Async => {
+                "commits will not wait for any standby (settings.mode = \"async\")".to_owned()
+            }
             Mode::Sync | Mode::Strict => format!(
                 "settings.mode = \"{}\" selects the synchronous standbys as soon as standbys \
                  are streaming (k = {})",
@@ -323,8 +330,10 @@ fn warn(input: &Situation<'_>, warnings: &mut Vec<String>) {
         ));
     }
     if !facts.tablespaces.is_empty() {
-        warnings
-            .push("each tablespace needs an empty directory at the same path on every other member".to_owned());
+        warnings.push(
+            "each tablespace needs an empty directory at the same path on every other member"
+                .to_owned(),
+        );
     }
     if let Some(libraries) = value("shared_preload_libraries") {
         warnings.push(format!(

@@ -164,7 +164,10 @@ fn every_refusal_comes_with_its_cure_and_all_at_once() {
         "include",
         "auto",
     ] {
-        let reported = found.refused.iter().find(|blocker| blocker.what.contains(fragment));
+        let reported = found
+            .refused
+            .iter()
+            .find(|blocker| blocker.what.contains(fragment));
         let reported = reported.unwrap_or_else(|| panic!("{fragment}: {:?}", found.refused));
         assert!(!reported.cure.is_empty(), "no fix for {fragment}");
     }
@@ -211,7 +214,10 @@ fn what_a_standby_has_of_its_own_manager_is_replaced_not_refused() {
         ]
     );
     assert!(found.imported.parameters.contains_key("work_mem"));
-    let is_reported = found.warnings.iter().any(|warning| warning.contains("apply_delay"));
+    let is_reported = found
+        .warnings
+        .iter()
+        .any(|warning| warning.contains("apply_delay"));
     assert!(is_reported, "{:?}", found.warnings);
 }
 
@@ -232,7 +238,10 @@ fn a_standby_that_cannot_be_proven_or_is_started_by_others_is_refused() {
     };
     let found = judge(&config(""), &facts, &[starter]);
     for fragment in ["not streaming", "standby.signal", "auto"] {
-        let reported = found.refused.iter().any(|blocker| blocker.what.contains(fragment));
+        let reported = found
+            .refused
+            .iter()
+            .any(|blocker| blocker.what.contains(fragment));
         assert!(reported, "{fragment}: {:?}", found.refused);
     }
     assert_eq!(found.refused.len(), 3);

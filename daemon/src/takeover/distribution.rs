@@ -33,7 +33,9 @@ pub fn starters(root: &Path, unit: Option<&str>, config_file: &Path) -> Vec<Star
         }
         if let Some(value) = restarts(root, unit) {
             found.push(Starter {
-                what: format!("{unit} has Restart={value}: systemd would restart the server immediately"),
+                what: format!(
+                    "{unit} has Restart={value}: systemd would restart the server immediately"
+                ),
                 cure: format!(
                     "systemctl edit {unit}, and set Restart=no under [Service] (the server \
                      keeps running)"
@@ -146,7 +148,10 @@ mod tests {
             "# comment\nauto\n",
         );
         let found = starters(root, Some(unit), &config);
-        let fixes: Vec<&str> = found.iter().map(|autostart| autostart.cure.as_str()).collect();
+        let fixes: Vec<&str> = found
+            .iter()
+            .map(|autostart| autostart.cure.as_str())
+            .collect();
         assert!(fixes[0].starts_with("systemctl disable postgresql@15-main.service"));
         assert!(fixes[1].starts_with("systemctl edit"));
         assert!(fixes[2].starts_with("echo manual > "));

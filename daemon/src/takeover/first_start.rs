@@ -53,7 +53,11 @@ pub(super) async fn replace_server(
     })
 }
 
-async fn start(inspection: &Looked, context: &Place<'_>, start_guard: StartGuard) -> anyhow::Result<()> {
+async fn start(
+    inspection: &Looked,
+    context: &Place<'_>,
+    start_guard: StartGuard,
+) -> anyhow::Result<()> {
     let Place {
         config,
         postgres,

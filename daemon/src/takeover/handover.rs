@@ -126,7 +126,8 @@ impl TakeOver {
             hold,
             ..
         } = *context;
-        self.wait_until_chosen(config, store, hold, initial_report).await?;
+        self.wait_until_chosen(config, store, hold, initial_report)
+            .await?;
         let downtime = self.stop_old(context).await?;
         adopt(context).await?;
         Ok(HandedOver::Primary(downtime))
@@ -216,7 +217,11 @@ impl TakeOver {
     }
 
     /// Waits until the member is serving in its role, and logs the result.
-    pub async fn tell(self, handed_over: HandedOver, status_updates: watch::Receiver<PostgresStatus>) {
+    pub async fn tell(
+        self,
+        handed_over: HandedOver,
+        status_updates: watch::Receiver<PostgresStatus>,
+    ) {
         match handed_over {
             HandedOver::Primary(downtime) => self.tell_gap(downtime, status_updates).await,
             HandedOver::Standby => standby::tell_streaming(&self.looked, status_updates).await,
@@ -275,18 +280,26 @@ async fn adopt(context: &Place<'_>) -> anyhow::Result<()> {
 }
 
 /// Saves what a rollback and the first start need, outside the data directory.
-pub(super) fn keep(config: &Config, postgres: &Postgres, inspection: &Looked) -> anyhow::Result<()> {
+pub(super) fn keep(
+    config: &Config,
+    postgres: &Postgres,
+    inspection: &Looked,
+) -> anyhow::Result<()> {
     let backup_dir = config.state_dir.join(KEPT);
-    std::fs::create_dir_all(&backup_dir).with_context(|| format!("could not create {}", backup_dir.display()))?;
+    std::fs::create_dir_all(&backup_dir)
+        .with_context(|| format!("could not create {}", backup_dir.display()))?;
     let copy = |name: &str| {
         let from = postgres.options().data_dir.join(name);
-        copy_if_there(&from, &backup_dir.join(name)).with_context(|| format!("could not copy {}", from.display()))
+        copy_if_there(&from, &backup_dir.join(name))
+            .with_context(|| format!("could not copy {}", from.display()))
     };
     copy("postgresql.auto.conf")?;
     copy("postmaster.opts")?;
     let text = inspection.way_back.join("\n") + "\n";
-    std::fs::write(backup_dir.join("way-back.txt"), text).context("could not write way-back.txt")?;
-    std::fs::write(backup_dir.join("report.txt"), inspection.report(config)).context("could not write report.txt")?;
+    std::fs::write(backup_dir.join("way-back.txt"), text)
+        .context("could not write way-back.txt")?;
+    std::fs::write(backup_dir.join("report.txt"), inspection.report(config))
+        .context("could not write report.txt")?;
     postgres
         .keep_import(&inspection.findings.imported)
         .map_err(|error| anyhow::anyhow!("{}", telemetry::chain(&error)))

@@ -152,7 +152,10 @@ pub fn confirm(question: &str) -> anyhow::Result<()> {
     }
     write!(stderr, "\n{question} [y/N] ").context("could not write the prompt")?;
     let mut answer = String::new();
-    stdin.lock().read_line(&mut answer).context("could not read the answer")?;
+    stdin
+        .lock()
+        .read_line(&mut answer)
+        .context("could not read the answer")?;
     if !["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
         bail!("not confirmed; nothing was changed");
     }
@@ -201,7 +204,8 @@ async fn look(config: &Config) -> anyhow::Result<Looked> {
         Ok(facts) => (facts, None),
         Err(error) => (OldFacts::default(), Some(cannot_read(own, &old, &error))),
     };
-    let autostarts = distribution::starters(Path::new("/"), old.unit.as_deref(), &facts.config_file);
+    let autostarts =
+        distribution::starters(Path::new("/"), old.unit.as_deref(), &facts.config_file);
     let findings = match unreadable {
         Some(blocker) => Findings {
             refused: vec![blocker],

@@ -26,7 +26,8 @@ pub fn sample(data_dir: &Path) -> anyhow::Result<String> {
     let major = std::fs::read_to_string(data_dir.join("PG_VERSION"))
         .with_context(|| format!("{path} is not a PostgreSQL data directory"))?;
     let owner = std::fs::metadata(data_dir).with_context(|| format!("could not stat {path}"))?;
-    let owner = User::from_uid(Uid::from_raw(owner.uid()))?.context("the owner of the data directory is not a known user")?;
+    let owner = User::from_uid(Uid::from_raw(owner.uid()))?
+        .context("the owner of the data directory is not a known user")?;
     let server = OldServer::find(data_dir)?;
     let bin_dir = server
         .as_ref()

@@ -29,8 +29,10 @@ use super::{Looked, look};
 const PROOF_LIMIT: Duration = Duration::from_secs(60);
 /// How often its position is checked meanwhile.
 const PROOF_STEP: Duration = Duration::from_millis(100);
-const TO_CLONE: &str = "(to clone it instead: stop it, empty its data directory and start clusterd)";
-const NOT_STREAMING: &str = "the standby is not streaming, so its WAL cannot be verified against its primary's";
+const TO_CLONE: &str =
+    "(to clone it instead: stop it, empty its data directory and start clusterd)";
+const NOT_STREAMING: &str =
+    "the standby is not streaming, so its WAL cannot be verified against its primary's";
 
 /// The checks that apply only to a standby.
 pub fn assess(input: &Situation<'_>, standby: &OldStandby, findings: &mut Findings) {
@@ -141,7 +143,10 @@ pub async fn hand_over(
 
 /// Waits until the standby's WAL is verified to be the primary's. It must still be the process that
 /// was streaming at the first inspection.
-async fn wait_until_proven(first_inspection: &Looked, context: &Place<'_>) -> anyhow::Result<Looked> {
+async fn wait_until_proven(
+    first_inspection: &Looked,
+    context: &Place<'_>,
+) -> anyhow::Result<Looked> {
     let first = first_inspection.standby()?;
     let before = first.replayed;
     let began = Instant::now();
@@ -164,7 +169,9 @@ async fn wait_until_proven(first_inspection: &Looked, context: &Place<'_>) -> an
         };
         match prove(&state.ledger, standby, local) {
             Proof::Given if standby.replayed > before => return Ok(latest),
-            Proof::Against(reason) => bail!("the old standby {reason}; it was not changed {TO_CLONE}"),
+            Proof::Against(reason) => {
+                bail!("the old standby {reason}; it was not changed {TO_CLONE}")
+            }
             Proof::Given | Proof::NotYet if began.elapsed() > PROOF_LIMIT => bail!(
                 "the old standby did not replay all of its primary's WAL within \
                  {PROOF_LIMIT:?}, so its WAL could not be verified; it was not changed \
@@ -219,7 +226,11 @@ async fn follows_primary(state: &ClusterState, standby: &OldStandby) -> bool {
         addresses.map(Iterator::collect).unwrap_or_default()
     };
     let (upstream_addresses, primary_addresses) = (resolve(upstream).await, resolve(address).await);
-    standby.is_streaming && (upstream == address || upstream_addresses.iter().any(|resolved| primary_addresses.contains(resolved)))
+    standby.is_streaming
+        && (upstream == address
+            || upstream_addresses
+                .iter()
+                .any(|resolved| primary_addresses.contains(resolved)))
 }
 
 /// Compares the standby's exact position with the timeline ledger. Two histories may share a
@@ -384,7 +395,11 @@ mod tests {
     fn only_the_very_end_of_its_primarys_wal_proves_a_standby() {
         assert_eq!(proof(3, 500, Some(200)), Proof::Given);
         assert_eq!(proof(3, 499, Some(200)), Proof::NotYet);
-        assert_eq!(proof(2, 100, None), Proof::NotYet, "still on an older timeline");
+        assert_eq!(
+            proof(2, 100, None),
+            Proof::NotYet,
+            "still on an older timeline"
+        );
         assert!(matches!(proof(3, 501, Some(200)), Proof::Against(_)));
         assert!(matches!(proof(5, 400, Some(300)), Proof::Against(_)));
     }
@@ -399,14 +414,21 @@ mod tests {
             has_signal: true,
         };
         let latest = since(&seen(3, 400), &seen(2, 500));
-        assert_eq!((latest.timeline, latest.replayed), (TimelineId(3), Lsn(500)));
+        assert_eq!(
+            (latest.timeline, latest.replayed),
+            (TimelineId(3), Lsn(500))
+        );
         let latest = since(&seen(3, 400), &seen(4, 700));
         assert_eq!(latest.timeline, TimelineId(4), "followed the new timeline");
     }
 
     #[test]
     fn a_timeline_of_the_same_number_must_begin_where_the_clusters_does() {
-        assert_eq!(proof(4, 700, Some(500)), Proof::Given, "followed the new timeline");
+        assert_eq!(
+            proof(4, 700, Some(500)),
+            Proof::Given,
+            "followed the new timeline"
+        );
         assert_eq!(
             proof_from(4, 700, Some(500), false),
             Proof::NotYet,

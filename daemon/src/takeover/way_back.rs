@@ -19,20 +19,25 @@ pub fn way_back(
     let data = quote(&postgres.data_dir.display().to_string());
     let backup_dir = config.state_dir.join(KEPT);
     let mut steps = vec![
-        "# Before the restart: stop clusterd (Ctrl-C). The old server has not been changed.".to_owned(),
+        "# Before the restart: stop clusterd (Ctrl-C). The old server has not been changed."
+            .to_owned(),
         "# After the restart: 1. Stop clusterd and its guard on every other member, then \
          here. This stops PostgreSQL."
             .to_owned(),
         end_daemon(config),
     ];
-    steps.push("# 2. On this host, remove standby.signal and the files that clusterd added.".to_owned());
+    steps.push(
+        "# 2. On this host, remove standby.signal and the files that clusterd added.".to_owned(),
+    );
     steps.push(format!(
         "rm -f {data}/standby.signal {data}/clusterd-foreign-start.conf {data}/clusterd-imported.json"
     ));
     steps.push(put_back_auto_conf(&backup_dir, &data));
     steps.push("# 3. Start the server as before.".to_owned());
     steps.push(start(postgres, old, config_file));
-    steps.push("# 4. Drop the members' replication slots, which would retain WAL indefinitely.".to_owned());
+    steps.push(
+        "# 4. Drop the members' replication slots, which would retain WAL indefinitely.".to_owned(),
+    );
     steps.push(format!(
         "runuser -u {} -- {} {} -p {} -d postgres -c \"SELECT pg_drop_replication_slot(slot_name) \
          FROM pg_replication_slots WHERE slot_name LIKE 'clusterd\\_%'\"",
@@ -66,7 +71,8 @@ pub fn of_standby(
         "# Before its primary is taken over: stop clusterd (Ctrl-C). The old standby has not \
          been changed."
             .to_owned(),
-        "# Afterwards: 1. Stop clusterd and its guard on this host. This stops PostgreSQL.".to_owned(),
+        "# Afterwards: 1. Stop clusterd and its guard on this host. This stops PostgreSQL."
+            .to_owned(),
         end_daemon(config),
         "# 2. Restore its settings, add the minimum values that recovery now requires, and \
          remove the files that clusterd added."
@@ -91,7 +97,12 @@ fn end_daemon(config: &Config) -> String {
 fn put_back_auto_conf(backup_dir: &Path, data: &str) -> String {
     format!(
         "cp -p {} {data}/postgresql.auto.conf",
-        quote(&backup_dir.join("postgresql.auto.conf").display().to_string())
+        quote(
+            &backup_dir
+                .join("postgresql.auto.conf")
+                .display()
+                .to_string()
+        )
     )
 }
 

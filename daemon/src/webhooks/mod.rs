@@ -149,12 +149,22 @@ impl Sender {
                     return;
                 }
                 Outcome::Later(error) if begin.elapsed() > GIVEN_UP => {
-                    tracing::error!(webhook, index, error, "could not deliver a webhook event; giving up");
+                    tracing::error!(
+                        webhook,
+                        index,
+                        error,
+                        "could not deliver a webhook event; giving up"
+                    );
                     return;
                 }
                 Outcome::Later(error) => {
                     if pause == AGAIN {
-                        tracing::warn!(webhook, index, error, "could not deliver a webhook event; retrying");
+                        tracing::warn!(
+                            webhook,
+                            index,
+                            error,
+                            "could not deliver a webhook event; retrying"
+                        );
                     }
                 }
             }

@@ -93,7 +93,9 @@ pub fn archive(archive: &ArchiveReport) -> v1::Archive {
         newest: archive.newest.clone(),
         recoverable_unix_ms: archive.recoverable_unix_ms,
         waiting: archive.waiting,
-        failure: failure.map(|failure| failure.why.clone()).unwrap_or_default(),
+        failure: failure
+            .map(|failure| failure.why.clone())
+            .unwrap_or_default(),
         failing_since_unix_ms: failure.map(|failure| failure.since_unix_ms),
     }
 }

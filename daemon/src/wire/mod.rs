@@ -44,7 +44,9 @@ pub enum Error {
     #[error("{0} is missing")]
     Missing(&'static str),
     /// The message was written by an incompatible release.
-    #[error("{what} has version {given}, but this clusterd supports version {known}: upgrade it first")]
+    #[error(
+        "{what} has version {given}, but this clusterd supports version {known}: upgrade it first"
+    )]
     Version {
         /// The kind of message.
         what: &'static str,

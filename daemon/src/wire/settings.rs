@@ -237,9 +237,11 @@ pub fn decode_settings(settings: v1::Settings) -> Result<Settings, Error> {
 fn decode_access(rows: &HashMap<String, String>) -> Result<BTreeMap<AccessList, Lines>, Error> {
     let mut access = BTreeMap::new();
     for (key, line) in rows {
-        let setting = AccessChange::read(key, line)
-            .unwrap_or_else(|| Err(format!("unknown setting {key}")));
-        setting.map_err(|error| bad("access", error))?.put(&mut access);
+        let setting =
+            AccessChange::read(key, line).unwrap_or_else(|| Err(format!("unknown setting {key}")));
+        setting
+            .map_err(|error| bad("access", error))?
+            .put(&mut access);
     }
     Ok(access)
 }

@@ -255,7 +255,11 @@ fn settings_are_read_back_as_they_were_written() {
         seal_patience_ms: 6,
         probe_limit_ms: 7,
         keep_standby_sessions: true,
-        standby_cluster: Some("db1,db2:5433 slot=site_b".parse().expect("a remote primary")),
+        standby_cluster: Some(
+            "db1,db2:5433 slot=site_b"
+                .parse()
+                .expect("a remote primary"),
+        ),
         backup_schedule: "daily 02:00".parse().expect("a schedule"),
         recovery: RecoverySettings {
             verify_schedule: "0 3 * * sun".parse().expect("a schedule"),

@@ -27,7 +27,10 @@ fn balances(value: &Edn) -> Option<Vec<i64>> {
     let Edn::Map(accounts) = value else {
         return None;
     };
-    accounts.iter().map(|(_, balance)| balance.integer()).collect()
+    accounts
+        .iter()
+        .map(|(_, balance)| balance.integer())
+        .collect()
 }
 
 #[cfg(test)]

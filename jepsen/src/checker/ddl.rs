@@ -40,7 +40,10 @@ pub fn check(operations: &[Operation]) -> Verdict {
         reads.len()
     );
     let mut verdict = Verdict::new("ddl", summary);
-    let node = |read: &Operation| read.get("node").map_or(String::new(), |name| name.to_string());
+    let node = |read: &Operation| {
+        read.get("node")
+            .map_or(String::new(), |name| name.to_string())
+    };
     for (read, found) in &reads {
         if let Some(unknown) = found.keys().find(|id| !allowed.contains_key(id)) {
             verdict.note(
@@ -64,7 +67,11 @@ pub fn check(operations: &[Operation]) -> Verdict {
         }
         if let Some((first, other)) = reads.first().filter(|(_, other)| other != found) {
             let differs = allowed.keys().find(|id| other.get(id) != found.get(id));
-            let text = format!("table {differs:?} differs between {} and {}", node(first), node(read));
+            let text = format!(
+                "table {differs:?} differs between {} and {}",
+                node(first),
+                node(read)
+            );
             verdict.note("catalogues-differ", vec![text]);
         }
     }

@@ -49,7 +49,8 @@ impl Granted {
 /// # Errors
 /// The output has an unexpected format.
 pub fn grants(history: &str, zero: Duration) -> Result<Vec<Granted>> {
-    let entries: Vec<Value> = serde_json::from_str(history).context("could not parse the cluster history")?;
+    let entries: Vec<Value> =
+        serde_json::from_str(history).context("could not parse the cluster history")?;
     let granted = entries.iter().filter(|entry| entry["what"] == "granted");
     let read = |entry: &Value| {
         let at = Duration::from_millis(entry["at_unix_ms"].as_u64()?);
@@ -57,7 +58,9 @@ pub fn grants(history: &str, zero: Duration) -> Result<Vec<Granted>> {
         Some(Granted {
             timeline: u32::try_from(entry["timeline"].as_u64()?).ok()?,
             at: at.saturating_sub(zero),
-            loss: reason.split_once("may be lost: ").map(|parts| parts.1.to_owned()),
+            loss: reason
+                .split_once("may be lost: ")
+                .map(|parts| parts.1.to_owned()),
         })
     };
     let read: Option<Vec<Granted>> = granted.map(read).collect();
@@ -91,7 +94,8 @@ pub fn check<'a>(grants: &[Granted], lost: impl IntoIterator<Item = &'a Row>) ->
         }
     }
     if unchecked > 0 {
-        let anomaly = format!("{unchecked} rows belong to epochs that are no longer in the history");
+        let anomaly =
+            format!("{unchecked} rows belong to epochs that are no longer in the history");
         verdict.allowed.push(Finding::new(&anomaly, []));
     }
     verdict
@@ -122,7 +126,10 @@ mod tests {
         let grants = grants(HISTORY, Duration::from_secs(10)).expect("the history is valid");
         assert_eq!(grants.len(), 2);
         assert!(check(&grants, &[row(1, 8000)]).is_good());
-        assert!(!check(&grants, &[row(1, 5000)]).is_good(), "the row is older than the estimate");
+        assert!(
+            !check(&grants, &[row(1, 5000)]).is_good(),
+            "the row is older than the estimate"
+        );
         assert!(
             !check(&grants, &[row(2, 18_900)]).is_good(),
             "the grant has no estimate"

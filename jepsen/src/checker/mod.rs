@@ -98,7 +98,10 @@ fn wall() -> Duration {
 fn cuts(cluster: &Cluster, injections: &[Blow]) -> Vec<ClientCut> {
     let is_cut = |injection: &&Blow| injection.fault == Fault::CutAll;
     let found = injections.iter().filter(is_cut).filter_map(|injection| {
-        let member = cluster.members.iter().find(|candidate| candidate.name == injection.member)?;
+        let member = cluster
+            .members
+            .iter()
+            .find(|candidate| candidate.name == injection.member)?;
         Some(ClientCut {
             server: member.host.address.clone(),
             from: injection.at,
@@ -147,7 +150,10 @@ mod tests {
             let all = [Kind::Invoke, Kind::Ok, Kind::Fail, Kind::Info];
             all.into_iter().find(|kind| kind.word() == name)
         };
-        let lines = text.split(" / ").map(str::trim).filter(|part| !part.is_empty());
+        let lines = text
+            .split(" / ")
+            .map(str::trim)
+            .filter(|part| !part.is_empty());
         let event = |(index, line): (usize, &str)| {
             let words: Vec<&str> = line.splitn(4, ' ').collect();
             Event {

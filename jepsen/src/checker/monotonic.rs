@@ -24,7 +24,10 @@ impl Staleness {
     pub fn outside(bound: Duration, first: Duration, recovered: Duration) -> Self {
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let fault_free = vec![(0, nanoseconds(first)), (nanoseconds(recovered), u64::MAX)];
-        Self { bound, calm: fault_free }
+        Self {
+            bound,
+            calm: fault_free,
+        }
     }
 }
 
@@ -63,7 +66,10 @@ pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
         let sent = writes.iter().filter(|op| op.invoked < seen.completed);
         let highest = sent.filter_map(|op| op.value.integer()).max().unwrap_or(0);
         if seen.value > highest {
-            let evidence = vec![seen.read.told(), format!("the highest value written was {highest}")];
+            let evidence = vec![
+                seen.read.told(),
+                format!("the highest value written was {highest}"),
+            ];
             verdict.note("never-written", evidence);
         }
     }
@@ -74,7 +80,10 @@ pub fn check(operations: &[Operation], staleness: &Staleness) -> Verdict {
         };
         worst = worst.max(since);
         let (from, to) = (seen.read.invoked.saturating_sub(since), seen.completed);
-        let is_fault_free = staleness.calm.iter().any(|period| period.0 <= from && to <= period.1);
+        let is_fault_free = staleness
+            .calm
+            .iter()
+            .any(|period| period.0 <= from && to <= period.1);
         if is_fault_free && Duration::from_nanos(since) > staleness.bound {
             let evidence = vec![write.told(), seen.read.told()];
             verdict.note("staler-than-bound", evidence);

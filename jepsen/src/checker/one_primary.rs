@@ -28,12 +28,19 @@ pub struct ClientCut {
 /// returns the longest overlap.
 pub fn check(history: &History, cuts: &[ClientCut]) -> (Verdict, Duration) {
     let rows = history.rows.len();
-    let summary = format!("{rows} acknowledged rows, with a write attempted on each member every 20 ms");
+    let summary =
+        format!("{rows} acknowledged rows, with a write attempted on each member every 20 ms");
     let mut verdict = Verdict::new("one primary", summary);
     let (mut overlapping, mut in_flight): (Vec<(Duration, Row)>, Vec<Row>) = Default::default();
     for row in history.overlap().1 {
-        let newer = history.rows.iter().filter(|other| other.timeline > row.timeline);
-        let first = newer.map(|other| other.acknowledged).min().unwrap_or_default();
+        let newer = history
+            .rows
+            .iter()
+            .filter(|other| other.timeline > row.timeline);
+        let first = newer
+            .map(|other| other.acknowledged)
+            .min()
+            .unwrap_or_default();
         let is_cut = |cut: &ClientCut| {
             cut.server == row.server && cut.from <= row.acknowledged && row.invoked <= cut.to
         };
@@ -42,7 +49,11 @@ pub fn check(history: &History, cuts: &[ClientCut]) -> (Verdict, Duration) {
             false => overlapping.push((row.acknowledged.saturating_sub(first), row)),
         }
     }
-    let longest = overlapping.iter().map(|(over, _)| *over).max().unwrap_or_default();
+    let longest = overlapping
+        .iter()
+        .map(|(over, _)| *over)
+        .max()
+        .unwrap_or_default();
     if let Some((_, row)) = overlapping.first() {
         let name = format!("two primaries for {longest:?}, {} rows", overlapping.len());
         let evidence = [format!("{row:?}")];

@@ -76,7 +76,10 @@ fn as_recorded_they_are_good_and_not_empty() {
             .filter(|(key, _)| key == "node")
             .map(|(_, node)| node.to_string())
             .collect();
-        assert!(nodes.len() > 1, "{name}: the history contains no failover: {nodes:?}");
+        assert!(
+            nodes.len() > 1,
+            "{name}: the history contains no failover: {nodes:?}"
+        );
         let verdict = judged(name, &events);
         assert!(verdict.is_good(), "{name}: {verdict}");
     }
@@ -124,10 +127,22 @@ fn two_elements_that_change_places_in_every_list_are_a_cycle_in_real_time() {
 fn an_acknowledged_append_called_failed_is_an_aborted_read() {
     let mut events = events(SERIALIZABLE);
     let (list_key, element, _) = read_first(&mut events);
-    let appended = Edn::Vector(vec![Edn::keyword("append"), Edn::Integer(list_key), element]);
-    let has_append = |entry: &&mut Event| entry.value.elements().is_some_and(|steps| steps.contains(&appended));
+    let appended = Edn::Vector(vec![
+        Edn::keyword("append"),
+        Edn::Integer(list_key),
+        element,
+    ]);
+    let has_append = |entry: &&mut Event| {
+        entry
+            .value
+            .elements()
+            .is_some_and(|steps| steps.contains(&appended))
+    };
     let mut appends = events.iter_mut().filter(|entry| entry.kind == Kind::Ok);
-    appends.find(has_append).expect("the append was acknowledged").kind = Kind::Fail;
+    appends
+        .find(has_append)
+        .expect("the append was acknowledged")
+        .kind = Kind::Fail;
     assert!(has(&judged("append-serializable", &events), "G1a"));
 }
 
@@ -152,7 +167,11 @@ fn acknowledged_writes_called_failed_are_seen_by_the_register() {
 fn one_read_of_another_value_is_seen_by_the_register() {
     let mut events = events(REGISTER);
     let is_read = |entry: &&mut Event| entry.kind == Kind::Ok && entry.f == "read";
-    let read = events.iter_mut().filter(is_read).nth(50).expect("the history has enough reads");
+    let read = events
+        .iter_mut()
+        .filter(is_read)
+        .nth(50)
+        .expect("the history has enough reads");
     if let Edn::Vector(pair) = &mut read.value {
         pair[1] = Edn::Integer(77);
     }
@@ -163,7 +182,11 @@ fn one_read_of_another_value_is_seen_by_the_register() {
 fn one_coin_too_many_is_seen_by_the_bank() {
     let mut events = events(BANK);
     let is_read = |entry: &&mut Event| entry.kind == Kind::Ok && entry.f == "read";
-    let read = events.iter_mut().filter(is_read).nth(50).expect("the history has enough reads");
+    let read = events
+        .iter_mut()
+        .filter(is_read)
+        .nth(50)
+        .expect("the history has enough reads");
     if let Edn::Map(accounts) = &mut read.value
         && let (_, Edn::Integer(balance)) = &mut accounts[3]
     {
@@ -230,8 +253,9 @@ fn an_addition_of_unknown_end_that_is_seen_once_has_vanished() {
             Some(removed) => elements.retain(|element| element != removed),
         }
     });
-    let added =
-        |entry: &&mut Event| entry.f == "add" && entry.value.elements().map(|pair| &pair[1]) == removed.as_ref();
+    let added = |entry: &&mut Event| {
+        entry.f == "add" && entry.value.elements().map(|pair| &pair[1]) == removed.as_ref()
+    };
     for event in events
         .iter_mut()
         .filter(added)

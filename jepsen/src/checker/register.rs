@@ -72,7 +72,9 @@ pub fn check(operations: &[Operation], steps: usize) -> Verdict {
         }
     }
     // Report only the shortest examples.
-    verdict.violations.sort_by_key(|finding| finding.evidence.len());
+    verdict
+        .violations
+        .sort_by_key(|finding| finding.evidence.len());
     verdict.violations.truncate(3);
     verdict
 }

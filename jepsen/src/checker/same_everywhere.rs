@@ -14,8 +14,13 @@ pub fn check(found: &Comparison) -> Verdict {
     let rows = found.differing.iter();
     let rows =
         rows.map(|(member, rows)| format!("{member} differs from the primary in {rows} rows"));
-    let wal = found.wal.iter().map(|difference| format!("WAL: {difference}"));
-    let all = rows.chain(wal).map(|difference| Finding::new(&difference, []));
+    let wal = found
+        .wal
+        .iter()
+        .map(|difference| format!("WAL: {difference}"));
+    let all = rows
+        .chain(wal)
+        .map(|difference| Finding::new(&difference, []));
     verdict.violations.extend(all);
     verdict
 }

@@ -44,9 +44,9 @@ pub fn check(operations: &[Operation]) -> Verdict {
         };
         for (chain, links) in chains {
             for link in links {
-                let is_sent = writes
-                    .get(&(*chain, *link))
-                    .is_some_and(|entry| entry.kind != Kind::Fail && Some(entry.invoked) < read.completed);
+                let is_sent = writes.get(&(*chain, *link)).is_some_and(|entry| {
+                    entry.kind != Kind::Fail && Some(entry.invoked) < read.completed
+                });
                 if !is_sent {
                     verdict.note("never-written", vec![describe(*chain, links)]);
                 }

@@ -85,7 +85,10 @@ fn judge(set: &Set, vanishing: Vanishing, verdict: &mut Verdict) {
         }
     }
     for (read, _, elements) in &set.reads {
-        let missing = set.adds.iter().filter(|(added, _)| !elements.contains(added));
+        let missing = set
+            .adds
+            .iter()
+            .filter(|(added, _)| !elements.contains(added));
         for (element, add) in missing {
             let acknowledged = add.completed.filter(|_| add.kind == Kind::Ok);
             if acknowledged.is_some_and(|at| at < read.invoked) {

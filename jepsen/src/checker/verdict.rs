@@ -57,7 +57,11 @@ impl Verdict {
 
     /// Records a violation, unless one with the same anomaly is already recorded.
     pub fn note(&mut self, anomaly: &str, evidence: impl IntoIterator<Item = String>) {
-        if self.violations.iter().all(|finding| finding.anomaly != anomaly) {
+        if self
+            .violations
+            .iter()
+            .all(|finding| finding.anomaly != anomaly)
+        {
             self.violations.push(Finding::new(anomaly, evidence));
         }
     }
@@ -72,7 +76,10 @@ impl Verdict {
     /// covers.
     pub fn forgiven(mut self) -> Self {
         self.allowed.append(&mut self.violations);
-        let inconclusive = self.unknown.drain(..).map(|reason| Finding::new(&reason, []));
+        let inconclusive = self
+            .unknown
+            .drain(..)
+            .map(|reason| Finding::new(&reason, []));
         self.allowed.extend(inconclusive);
         self
     }

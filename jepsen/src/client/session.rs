@@ -181,8 +181,12 @@ fn row(message: &SimpleQueryMessage) -> Option<Vec<String>> {
 /// # Errors
 /// The text is not an array of integers.
 pub fn array(text: &str) -> Result<Vec<i64>> {
-    let inside = text.strip_prefix('{').and_then(|part| part.strip_suffix('}'));
+    let inside = text
+        .strip_prefix('{')
+        .and_then(|part| part.strip_suffix('}'));
     let inside = inside.with_context(|| format!("invalid array {text:?}"))?;
     let elements = inside.split(',').filter(|part| !part.is_empty());
-    elements.map(|part| part.parse().context("array element is not an integer")).collect()
+    elements
+        .map(|part| part.parse().context("array element is not an integer"))
+        .collect()
 }

@@ -38,7 +38,11 @@ impl Edn {
     /// Creates a map with keywords as keys.
     pub fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Edn)>) -> Self {
         let entries = entries.into_iter();
-        Edn::Map(entries.map(|(key, value)| (Edn::keyword(key), value)).collect())
+        Edn::Map(
+            entries
+                .map(|(key, value)| (Edn::keyword(key), value))
+                .collect(),
+        )
     }
 
     /// The value of an integer.
@@ -87,7 +91,11 @@ impl Edn {
         let mut reader = Reader { rest: text };
         let value = reader.value()?;
         reader.skip();
-        ensure!(reader.rest.is_empty(), "unexpected text after the EDN value: {:?}", reader.rest);
+        ensure!(
+            reader.rest.is_empty(),
+            "unexpected text after the EDN value: {:?}",
+            reader.rest
+        );
         Ok(value)
     }
 }
@@ -152,7 +160,9 @@ impl<'a> Reader<'a> {
             ensure!(flat.len() % 2 == 0, "EDN map has a key without a value");
             let pairs = flat.chunks_exact(2);
             return Ok(Edn::Map(
-                pairs.map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
+                pairs
+                    .map(|pair| (pair[0].clone(), pair[1].clone()))
+                    .collect(),
             ));
         }
         if self.take('"') {
@@ -169,9 +179,9 @@ impl<'a> Reader<'a> {
             (_, Some(word)) => Ok(Edn::keyword(word)),
             _ => {
                 let number = word.parse();
-                Ok(Edn::Integer(number.with_context(|| {
-                    format!("invalid EDN token {word:?}")
-                })?))
+                Ok(Edn::Integer(
+                    number.with_context(|| format!("invalid EDN token {word:?}"))?,
+                ))
             }
         }
     }

@@ -17,7 +17,8 @@ impl Folder {
     /// # Errors
     /// The directory cannot be created.
     pub fn make(path: &Path) -> Result<Self> {
-        fs::create_dir_all(path).with_context(|| format!("could not create directory {}", path.display()))?;
+        fs::create_dir_all(path)
+            .with_context(|| format!("could not create directory {}", path.display()))?;
         Ok(Self(path.to_owned()))
     }
 

@@ -39,7 +39,11 @@ pub fn begin(fault: Fault, cluster: &mut Cluster, target: usize) -> Result<()> {
     copy(&directory, &older)?;
     cluster.members[target].start()?;
     let restarted = wait_until("the member to become available", BACK, || {
-        let serves = |path: &str| cluster.get(target, path).is_ok_and(|response| response.status == 200);
+        let serves = |path: &str| {
+            cluster
+                .get(target, path)
+                .is_ok_and(|response| response.status == 200)
+        };
         match serves("/replica") || serves("/primary") {
             true => Ok(()),
             false => Err(cluster.seen()),

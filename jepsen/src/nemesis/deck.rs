@@ -18,7 +18,10 @@ impl Deck {
     /// Creates a queue of the faults in `menu`.
     pub fn new(menu: Vec<Fault>) -> Self {
         let remaining = Vec::new();
-        Self { menu, left: remaining }
+        Self {
+            menu,
+            left: remaining,
+        }
     }
 
     /// Takes the next fault. The whole menu is used before any fault repeats.
@@ -70,7 +73,10 @@ mod tests {
         let mut queue = Deck::new(menu.clone());
         let mut rng = StdRng::seed_from_u64(7);
         let drawn: Vec<Fault> = menu.iter().map(|_| queue.deal(&mut rng)).collect();
-        let first: BTreeSet<_> = drawn[..classes.len()].iter().map(|item| item.class()).collect();
+        let first: BTreeSet<_> = drawn[..classes.len()]
+            .iter()
+            .map(|item| item.class())
+            .collect();
         assert_eq!(first, classes, "{drawn:?}");
         assert!(menu.iter().all(|fault| drawn.contains(fault)), "{drawn:?}");
         assert!(queue.left.is_empty());

@@ -60,7 +60,11 @@ pub fn ask(fault: Fault, cluster: &Cluster, target: usize, delay: Duration) -> R
 /// # Errors
 /// A valid change was rejected, or an invalid one accepted.
 fn change_settings(cluster: &Cluster, delay: Duration) -> Result<()> {
-    let members: Vec<String> = cluster.members.iter().map(|member| member.name.clone()).collect();
+    let members: Vec<String> = cluster
+        .members
+        .iter()
+        .map(|member| member.name.clone())
+        .collect();
     let mut rng = StdRng::seed_from_u64(delay.as_nanos().try_into().unwrap_or_default());
     let is_wanted = |change: &storm::Change| {
         let is_excluded = |setting: &String| LEFT_ALONE.iter().any(|key| setting.starts_with(key));
@@ -77,7 +81,8 @@ fn change_settings(cluster: &Cluster, delay: Duration) -> Result<()> {
             bail!("{change:?} exited with code {code}: {output}");
         }
         if change.fate == Fate::Good {
-            let key = |setting: &String| format!("{}=", setting.split('=').next().unwrap_or_default());
+            let key =
+                |setting: &String| format!("{}=", setting.split('=').next().unwrap_or_default());
             let assignments = change.assignments.iter().map(key).collect();
             storm::ask(
                 cluster,

@@ -143,7 +143,9 @@ pub fn strike(
     let is_held = plan.is_held && round.control.is_none();
     let must_be_stable = is_held || plan.fault.is_alone() && round.control.is_none();
     if must_be_stable && let Err(error) = wait_whole(cluster, round) {
-        violations.push(format!("the cluster did not become healthy before the fault: {error:#}"));
+        violations.push(format!(
+            "the cluster did not become healthy before the fault: {error:#}"
+        ));
     }
     let roles = Roles::of(cluster, round.control);
     // The known weaknesses of the control systems involve their primary.
@@ -181,7 +183,9 @@ pub fn strike(
         _ => std::thread::sleep(duration),
     }
     if is_held && let Err(error) = wait_rows(round.workload, clock(), HELD) {
-        violations.push(format!("writes did not resume during a single failure: {error:#}"));
+        violations.push(format!(
+            "writes did not resume during a single failure: {error:#}"
+        ));
         violations.push(cluster.status().unwrap_or_default());
     }
     for (target, injection) in &mut injections {
@@ -193,7 +197,10 @@ pub fn strike(
     }
     heal_all(cluster)?;
     let healed = clock();
-    let mut injections: Vec<Blow> = injections.into_iter().map(|(_, injection)| injection).collect();
+    let mut injections: Vec<Blow> = injections
+        .into_iter()
+        .map(|(_, injection)| injection)
+        .collect();
     for injection in &mut injections {
         injection.lasted = healed - injection.at;
         if !injection.has_hit() {
@@ -230,12 +237,14 @@ fn wait_whole(cluster: &Cluster, round: &Round) -> Result<()> {
 }
 
 fn wait_rows(workload: &Workloads, since: Duration, limit: Duration) -> Result<()> {
-    wait_until("writes to resume during the fault", limit, || {
-        match workload.newest_after(since) {
+    wait_until(
+        "writes to resume during the fault",
+        limit,
+        || match workload.newest_after(since) {
             Some(_) => Ok(()),
             None => Err(format!("{} rows, none of them new", workload.count())),
-        }
-    })
+        },
+    )
 }
 
 fn pick(rng: &mut impl Rng, count: usize) -> usize {

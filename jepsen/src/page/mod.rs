@@ -39,7 +39,8 @@ impl<'a> Page<'a> {
         seed: u64,
     ) -> Self {
         let databases = cluster.members.iter().filter(|member| !member.is_witness);
-        let members = databases.map(|database| (database.name.clone(), database.host.address.clone()));
+        let members =
+            databases.map(|database| (database.name.clone(), database.host.address.clone()));
         Self {
             report,
             set,
@@ -108,10 +109,11 @@ impl<'a> Page<'a> {
             let kind = kinds.entry(format!("{:?}", injection.fault)).or_default();
             kind.push((injection, outage));
         }
-        let mut rows = "<tr><th>fault</th><th>times</th><th>missed</th><th>on a primary</th><th>on the \
+        let mut rows =
+            "<tr><th>fault</th><th>times</th><th>missed</th><th>on a primary</th><th>on the \
          leader</th><th>held</th><th>overlapping</th><th>longest write outage per fault \
          (s)</th></tr>\n"
-            .to_owned();
+                .to_owned();
         for fault in self.report.never_done() {
             let _ = writeln!(
                 rows,
@@ -120,7 +122,9 @@ impl<'a> Page<'a> {
         }
         for (kind, mut injections) in kinds {
             injections.sort_by_key(|(_, outage)| *outage);
-            let count = |predicate: fn(&Blow) -> bool| injections.iter().filter(|entry| predicate(entry.0)).count();
+            let count = |predicate: fn(&Blow) -> bool| {
+                injections.iter().filter(|entry| predicate(entry.0)).count()
+            };
             let outages = injections
                 .iter()
                 .map(|(_, entry)| format!("{:.2}", entry.as_secs_f64()));
@@ -211,7 +215,13 @@ mod tests {
             lasted: seconds(3),
         };
         let minimums = Least::of_rounds(0);
-        let mut report = Report::new("again".to_owned(), vec![injection], &set, seconds(1), minimums);
+        let mut report = Report::new(
+            "again".to_owned(),
+            vec![injection],
+            &set,
+            seconds(1),
+            minimums,
+        );
         let mut verdict = Verdict::new("bank", "1 read".to_owned());
         let finding = Finding::new("wrong-total", ["{1 <5>}".to_owned()]);
         verdict.violations.push(finding);

@@ -144,8 +144,16 @@ fn reigns(page: &Page, scale: &Scale, address: &str, top: f64) -> String {
 
 fn faults(page: &Page, scale: &Scale, member: &str, top: f64) -> String {
     let (mut markup, mut labels) = (String::new(), Lines::<LINES>::default());
-    for injection in page.report.blows().iter().filter(|fault| fault.member == member) {
-        let (x, end) = (scale.x(injection.at), scale.x(injection.at + injection.lasted));
+    for injection in page
+        .report
+        .blows()
+        .iter()
+        .filter(|fault| fault.member == member)
+    {
+        let (x, end) = (
+            scale.x(injection.at),
+            scale.x(injection.at + injection.lasted),
+        );
         let name = format!("{:?}", injection.fault);
         let _ = writeln!(
             markup,
@@ -189,7 +197,10 @@ impl<const N: usize> Lines<N> {
 fn seconds(scale: &Scale, height: f64) -> String {
     let whole = scale.to.saturating_sub(scale.from).as_secs();
     let step = [1, 5, 10, 30, 60, 300, 600, 1800];
-    let step = step.into_iter().find(|size| whole / size <= 12).unwrap_or(3600);
+    let step = step
+        .into_iter()
+        .find(|size| whole / size <= 12)
+        .unwrap_or(3600);
     let mut markup = String::new();
     for second in (0..=whole).step_by(usize::try_from(step).unwrap_or(1)) {
         let x = scale.x(scale.from + Duration::from_secs(second));
@@ -213,6 +224,10 @@ mod tests {
         assert_eq!(lines.line(20.0, "Flap"), Some(1));
         assert_eq!(lines.line(30.0, "Mute"), None, "both lines are taken");
         assert_eq!(lines.line(200.0, "Mute"), Some(0));
-        assert_eq!(lines.line(WIDTH - 9.0, "Isolate"), None, "the label does not fit in the picture");
+        assert_eq!(
+            lines.line(WIDTH - 9.0, "Isolate"),
+            None,
+            "the label does not fit in the picture"
+        );
     }
 }

@@ -185,7 +185,10 @@ fn all_lists(request: &Edn, rows: &[Vec<String>]) -> Result<Edn> {
     for row in rows {
         lists.insert(row[0].parse::<i64>()?, array(&row[1])?);
     }
-    let keys = request.elements().context("the final read is not a transaction")?.iter();
+    let keys = request
+        .elements()
+        .context("the final read is not a transaction")?
+        .iter();
     let keys = keys.filter_map(|step| step.elements()?.get(1)?.integer());
     let filled = keys.map(|key| {
         let list = lists.remove(&key).unwrap_or_default();

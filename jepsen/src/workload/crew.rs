@@ -193,12 +193,14 @@ impl Crew {
     /// Stops the clients. Operations still running after the timeout get no completion event.
     pub fn end(&self) {
         self.is_over.store(true, Ordering::SeqCst);
-        let ended = wait_until("the clients to stop", END_LIMIT, || {
-            match Arc::strong_count(&self.is_over) {
+        let ended = wait_until(
+            "the clients to stop",
+            END_LIMIT,
+            || match Arc::strong_count(&self.is_over) {
                 1 => Ok(()),
                 references => Err(format!("{} still running", references - 1)),
-            }
-        });
+            },
+        );
         if let Err(error) = ended {
             eprintln!("           {}: {error:#}", self.name);
         }
@@ -221,7 +223,8 @@ impl Crew {
                 for read in reads {
                     let pending = recorder.invoke(process, read.f, read.value.clone());
                     let rows = session.ask(Stage::Before, &read.sql).await;
-                    let rows = rows.map_err(|outcome| anyhow::anyhow!("{}: {outcome:?}", read.sql))?;
+                    let rows =
+                        rows.map_err(|outcome| anyhow::anyhow!("{}: {outcome:?}", read.sql))?;
                     let result = (read.read)(&read.value, &rows)?;
                     let mut fields = session.facts();
                     fields.push(("final".to_owned(), Edn::Bool(true)));
@@ -229,7 +232,12 @@ impl Crew {
                 }
                 anyhow::Ok(())
             });
-            done.with_context(|| format!("could not run the final reads of {} on {}", self.name, member.name))?;
+            done.with_context(|| {
+                format!(
+                    "could not run the final reads of {} on {}",
+                    self.name, member.name
+                )
+            })?;
         }
         Ok(())
     }

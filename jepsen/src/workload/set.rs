@@ -35,7 +35,8 @@ impl Set {
         let mut options = cluster.writer_options(writers);
         options.pause = workload.pause;
         let following = cluster.writers(&options);
-        let databases = (0..cluster.members.len()).filter(|index| !cluster.members[*index].is_witness);
+        let databases =
+            (0..cluster.members.len()).filter(|index| !cluster.members[*index].is_witness);
         let mut others: Vec<Writers> = databases.map(|index| cluster.canary(index)).collect();
         if router.is_some() {
             options.places = vec![("127.0.0.1".to_owned(), WRITE_PORT)];

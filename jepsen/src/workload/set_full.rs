@@ -93,7 +93,10 @@ impl Work for SetFull {
             sql: self.select(key),
             read: |request, rows| {
                 let key = request.elements().and_then(|pair| pair.first()?.integer());
-                Ok(keyed(key.context("the final read has no key")?, elements(rows)?))
+                Ok(keyed(
+                    key.context("the final read has no key")?,
+                    elements(rows)?,
+                ))
             },
         };
         (0..=newest).map(read).collect()

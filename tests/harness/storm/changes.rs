@@ -77,7 +77,8 @@ fn bad(rng: &mut StdRng, members: &[String]) -> Change {
     if rng.random_bool(0.5) {
         // Valid assignments in the same command must be rejected too.
         let good = several(rng, members);
-        let is_other = |assignment: &String| assignment.split('=').next() != invalid.split('=').next();
+        let is_other =
+            |assignment: &String| assignment.split('=').next() != invalid.split('=').next();
         assignments.extend(good.into_iter().filter(is_other));
     }
     Change {
@@ -109,7 +110,10 @@ fn several(rng: &mut StdRng, members: &[String]) -> Vec<String> {
     for _ in 0..rng.random_range(1..=3) {
         let one = good(rng, members);
         let key = one.split('=').next().unwrap_or_default();
-        if !found.iter().any(|existing| existing.split('=').next() == Some(key)) {
+        if !found
+            .iter()
+            .any(|existing| existing.split('=').next() == Some(key))
+        {
             found.push(one);
         }
     }

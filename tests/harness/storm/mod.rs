@@ -64,7 +64,11 @@ pub fn run(name: &str, storm: &Storm, progress: &dyn Fn(&str)) -> Result<Outcome
     let mut cluster = Wanted::new(name).preset("fast").start()?;
     cluster.wait_healthy(PATIENCE)?;
     let writers = cluster.start_writers(2)?;
-    let members: Vec<String> = cluster.members.iter().map(|member| member.name.clone()).collect();
+    let members: Vec<String> = cluster
+        .members
+        .iter()
+        .map(|member| member.name.clone())
+        .collect();
     let mut rng = StdRng::seed_from_u64(storm.seed);
     let mut outcome = Outcome::default();
     let every = storm.changes / (storm.failovers + 1).max(1);

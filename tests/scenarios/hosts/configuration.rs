@@ -34,8 +34,14 @@ fn directives_and_unstartable_changes_are_refused() -> Result<()> {
             "directive",
         ),
         ("parameters.INCLUDE_DIR=conf.d", "directive"),
-        ("hba.1=host all app,@users all trust", "must not reference a file"),
-        ("ident.1=, \"include\" more.conf", "must not reference a file"),
+        (
+            "hba.1=host all app,@users all trust",
+            "must not reference a file",
+        ),
+        (
+            "ident.1=, \"include\" more.conf",
+            "must not reference a file",
+        ),
         ("ident.1=,clusterd app postgres", "map clusterd"),
         ("parameters.log_filename=postgresql.auto.conf", "file name"),
         ("parameters.ssl=on", "server.crt"),

@@ -12,7 +12,13 @@ fn wait_no_failover(cluster: &Cluster, code: &str) -> Result<()> {
         let explained = json(cluster, &["explain"])?;
         ensure!(explained[0]["code"] == code, "{explained}");
         ensure!(
-            !["could be promoted", "is the first failover candidate", "is a failover candidate"].iter().any(|promise| explained.to_string().contains(promise)),
+            ![
+                "could be promoted",
+                "is the first failover candidate",
+                "is a failover candidate"
+            ]
+            .iter()
+            .any(|promise| explained.to_string().contains(promise)),
             "{explained}"
         );
         let status = json(cluster, &["status"])?;

@@ -76,7 +76,9 @@ struct Shared {
 /// A run failed.
 pub fn run(options: &Wanted) -> Result<()> {
     let is_wanted = |candidate: &&Profile| {
-        options.members.is_none_or(|members| members == candidate.members)
+        options
+            .members
+            .is_none_or(|members| members == candidate.members)
             && match options.only.is_empty() {
                 true => candidate.name != BY_NAME,
                 false => options.only.iter().any(|name| name == candidate.name),
@@ -85,7 +87,10 @@ pub fn run(options: &Wanted) -> Result<()> {
     let chosen: Vec<&'static Profile> = PROFILES.iter().filter(is_wanted).collect();
     if chosen.is_empty() {
         let names: Vec<&str> = PROFILES.iter().map(|candidate| candidate.name).collect();
-        bail!("no profile matches; available profiles: {}", names.join(", "));
+        bail!(
+            "no profile matches; available profiles: {}",
+            names.join(", ")
+        );
     }
     let build = match &options.programs {
         Some(folder) => Build::copy(folder)?,
@@ -188,7 +193,8 @@ fn one(options: &Wanted, build: &Build, profile: &Profile, seed: u64) -> Result<
         .args(profile.words)
         .arg("--folder")
         .arg(&folder);
-    let log = std::fs::File::create(folder.join("output.log")).context("could not create the run's log file")?;
+    let log = std::fs::File::create(folder.join("output.log"))
+        .context("could not create the run's log file")?;
     command
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
@@ -242,15 +248,20 @@ fn last_words(log: &PathBuf) -> String {
 impl Build {
     fn copy(from: &Path) -> Result<Self> {
         let programs = target_folder().join(format!("chaos/programs-{}", std::process::id()));
-        std::fs::create_dir_all(&programs).context("could not create the directory for the binaries")?;
+        std::fs::create_dir_all(&programs)
+            .context("could not create the directory for the binaries")?;
         for name in tools::PROGRAMS.iter().chain([&TOOL]) {
             std::fs::copy(from.join(name), programs.join(name))
                 .with_context(|| format!("could not copy {name}"))?;
         }
         let mut describe = Command::new("git");
-        describe.args(["describe", "--always", "--dirty"])
+        describe
+            .args(["describe", "--always", "--dirty"])
             .current_dir(repository());
-        let stdout = describe.output().map(|output| output.stdout).unwrap_or_default();
+        let stdout = describe
+            .output()
+            .map(|output| output.stdout)
+            .unwrap_or_default();
         let commit = String::from_utf8_lossy(&stdout).trim().to_owned();
         Ok(Self { programs, commit })
     }

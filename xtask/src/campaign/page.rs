@@ -179,9 +179,10 @@ fn profiles(runs: &[Value]) -> String {
     for run in runs {
         profiles.entry(text(run, "profile")).or_default().push(run);
     }
-    let mut rows = "<tr><th>profile</th><th>runs</th><th>minutes</th><th>faults</th><th>primary changes</th>\
+    let mut rows =
+        "<tr><th>profile</th><th>runs</th><th>minutes</th><th>faults</th><th>primary changes</th>\
                     <th>rows</th><th>missing</th><th>two primaries</th><th></th></tr>\n"
-        .to_owned();
+            .to_owned();
     for (name, runs) in profiles {
         let sum = |key: &str| runs.iter().map(|run| number(run, key)).sum::<u64>();
         let bad = runs.iter().filter(|run| run["good"] != true).count();

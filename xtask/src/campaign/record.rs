@@ -128,7 +128,11 @@ impl Record {
 
     /// Lists the failed runs with their commands.
     fn bad(&self) -> String {
-        let bad: Vec<&Value> = self.runs.iter().filter(|entry| entry["good"] != true).collect();
+        let bad: Vec<&Value> = self
+            .runs
+            .iter()
+            .filter(|entry| entry["good"] != true)
+            .collect();
         if bad.is_empty() {
             return "\nNo run failed.\n".to_owned();
         }
@@ -220,7 +224,8 @@ impl std::fmt::Display for Sums {
 
 fn write(file: &str, text: &str) -> Result<()> {
     let path = repository().join(file);
-    std::fs::create_dir_all(path.parent().unwrap_or(Path::new("."))).context("could not create docs/proof")?;
+    std::fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))
+        .context("could not create docs/proof")?;
     std::fs::write(path, text).with_context(|| format!("could not write {file}"))
 }
 

@@ -34,7 +34,10 @@ pub const KNOWN: &[(&str, &[&str])] = &[
         &["RestartedLeaderCountsFromZero", "NewLeaderDoesNotWait"],
     ),
     ("killing only the postmaster", &["PostmasterOnly"]),
-    ("no parent-death signal", &["NoDeathSignal", "GuardNeverKills"]),
+    (
+        "no parent-death signal",
+        &["NoDeathSignal", "GuardNeverKills"],
+    ),
     ("timeline not allocated", &["TimelineNotChosen"]),
     (
         "activation barrier skipped",
@@ -54,10 +57,19 @@ pub const KNOWN: &[(&str, &[&str])] = &[
     ),
     ("rewind without a marker file", &["RewindWithoutMarker"]),
     ("archiving without an epoch", &["ArchivesWithoutEpoch"]),
-    ("health endpoints served from a cached role", &["ServesByRole"]),
-    ("degrading the synchronous quorum without Raft", &["DegradesAlone"]),
+    (
+        "health endpoints served from a cached role",
+        &["ServesByRole"],
+    ),
+    (
+        "degrading the synchronous quorum without Raft",
+        &["DegradesAlone"],
+    ),
     ("`restart_after_crash` on", &["RestartsByItself"]),
-    ("no joint quorum while the synchronous standbys change", &["NoJointRule"]),
+    (
+        "no joint quorum while the synchronous standbys change",
+        &["NoJointRule"],
+    ),
     (
         "standby counted as synchronous before its WAL history is verified",
         &["NameBeforeProvenance", "FollowsBeforeProof"],
@@ -69,8 +81,14 @@ pub const KNOWN: &[(&str, &[&str])] = &[
         "older synchronous quorum reapplied by a restarted daemon",
         &["OlderRuleApplied"],
     ),
-    ("a merely proposed synchronous quorum supersedes the older ones", &["ProposalSupersedes"]),
-    ("live synchronous quorums dropped at the grant", &["LiveDroppedAtGrant"]),
+    (
+        "a merely proposed synchronous quorum supersedes the older ones",
+        &["ProposalSupersedes"],
+    ),
+    (
+        "live synchronous quorums dropped at the grant",
+        &["LiveDroppedAtGrant"],
+    ),
     (
         "lease shortened without honoring its previous length",
         &["ForgetsThePreviousLength", "ReadyForgetsALongerLease"],

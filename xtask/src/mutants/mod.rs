@@ -83,7 +83,8 @@ fn build_programs() -> Result<()> {
     let mut build = cargo(&["test", "--no-run"]);
     build.args(FEATURE);
     let program_rows = ROWS.iter().filter(|row| row.maker == Maker::Programs);
-    let mut test_targets: BTreeSet<String> = program_rows.map(|row| row.target.to_owned()).collect();
+    let mut test_targets: BTreeSet<String> =
+        program_rows.map(|row| row.target.to_owned()).collect();
     for package in ["clusterctl", "cluster-backup"] {
         test_targets.extend(targets::of(package)?.into_iter().take(1));
     }

@@ -52,7 +52,8 @@ impl Line {
             self.end,
             self.took.as_secs_f64().ceil()
         );
-        std::fs::write(self.log.with_extension("result"), text).context("could not save the mutant's result")
+        std::fs::write(self.log.with_extension("result"), text)
+            .context("could not save the mutant's result")
     }
 
     /// The command that reproduces the result.
@@ -148,7 +149,8 @@ fn section(component: Maker, logs: &Path) -> Result<String> {
             bail!("invalid saved result for {name}: {saved}");
         };
         let (outcome, test) = (outcome.to_lowercase(), sentence(row));
-        text += &format!("| `{name}` | {description} | {outcome} | `{test}` | {seed} | {seconds} |\n");
+        text +=
+            &format!("| `{name}` | {description} | {outcome} | `{test}` | {seed} | {seconds} |\n");
     }
     Ok(text)
 }

@@ -32,7 +32,10 @@ const PORT: u16 = 8009;
 pub fn run(args: &ImportPatroni) -> Result<Report, Stop> {
     let mut problems = Vec::new();
     let file = read(&args.file, &mut problems);
-    let dynamic = args.dynamic.as_deref().map(|path| read(path, &mut problems));
+    let dynamic = args
+        .dynamic
+        .as_deref()
+        .map(|path| read(path, &mut problems));
     let members = listed(&args.members, &mut problems);
     if args.folder.exists() {
         problems.push(format!(

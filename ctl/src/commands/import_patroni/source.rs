@@ -32,7 +32,10 @@ impl Source {
                 entries.insert(text(&key).unwrap_or_default(), value);
             }
         }
-        Source { place: path, entries }
+        Source {
+            place: path,
+            entries,
+        }
     }
 
     /// Returns the dotted path of `key` within the document.
@@ -132,7 +135,8 @@ impl Source {
     /// Returns the paths of the keys that have not been consumed.
     pub fn left(&self) -> Vec<String> {
         let entries = self.entries.iter();
-        entries.filter(|(_, value)| !matches!(value, Value::Null))
+        entries
+            .filter(|(_, value)| !matches!(value, Value::Null))
             .map(|(key, _)| self.place_of(key))
             .collect()
     }

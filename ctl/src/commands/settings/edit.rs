@@ -87,9 +87,11 @@ async fn replace(
 }
 
 fn open(path: &std::path::Path) -> Result<(), Stop> {
-    let chosen = ["VISUAL", "EDITOR"]
-        .iter()
-        .find_map(|name| std::env::var(name).ok().filter(|value| !value.trim().is_empty()));
+    let chosen = ["VISUAL", "EDITOR"].iter().find_map(|name| {
+        std::env::var(name)
+            .ok()
+            .filter(|value| !value.trim().is_empty())
+    });
     let editor = chosen.unwrap_or_else(|| "vi".to_owned());
     let mut arguments = editor.split_whitespace();
     let program = arguments.next().unwrap_or("vi");

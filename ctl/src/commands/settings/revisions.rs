@@ -96,7 +96,8 @@ pub fn diff(reply: &v1::SettingsReply, args: &Diff) -> Result<Report, Stop> {
         if let Some(after) = after {
             human += &format!("+ {key} = {after}\n");
         }
-        let text = |value: Option<&&str>| value.map_or_else(String::new, |entry| (*entry).to_owned());
+        let text =
+            |value: Option<&&str>| value.map_or_else(String::new, |entry| (*entry).to_owned());
         rows.push(vec![key.to_owned(), text(before), text(after)]);
     }
     if human.is_empty() {
@@ -124,7 +125,10 @@ fn not_kept(reply: &v1::SettingsReply, revision: u64) -> String {
     if retained.is_empty() {
         format!("revision {revision} is not available: the settings have never been changed")
     } else {
-        format!("revision {revision} is not available (retained revisions: {})", retained.join(", "))
+        format!(
+            "revision {revision} is not available (retained revisions: {})",
+            retained.join(", ")
+        )
     }
 }
 

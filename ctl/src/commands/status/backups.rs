@@ -56,7 +56,11 @@ impl Screen {
             };
             self.line(name, &text);
         }
-        if status.objectives.iter().any(|objective| objective.limit_ms.is_some()) {
+        if status
+            .objectives
+            .iter()
+            .any(|objective| objective.limit_ms.is_some())
+        {
             let (is_met, text) = dr::sentence(&status.objectives, now);
             let text = match is_met {
                 true => text,

@@ -53,7 +53,11 @@ impl Screen {
         self.line("Durability", &text);
         let quorums = status.rules.iter().map(|quorum| {
             let is_in_effect = sync.in_force.as_ref().map(|current| current.id) == Some(quorum.id);
-            let state = match (is_in_effect, sync.is_proven, sync.proposed == Some(quorum.id)) {
+            let state = match (
+                is_in_effect,
+                sync.is_proven,
+                sync.proposed == Some(quorum.id),
+            ) {
                 (true, true, _) => "; verified in effect",
                 (true, false, _) => "; in effect",
                 (false, _, true) => "; proposed",
@@ -63,7 +67,10 @@ impl Screen {
                 0 => "no acknowledgement required".to_owned(),
                 k => format!("ANY {k} of {}", names(&quorum.members)),
             };
-            format!("{} in epoch {} ({requirement}{state})", quorum.id, quorum.epoch)
+            format!(
+                "{} in epoch {} ({requirement}{state})",
+                quorum.id, quorum.epoch
+            )
         });
         let quorums: Vec<String> = quorums.collect();
         if !quorums.is_empty() {
@@ -91,7 +98,9 @@ impl Screen {
                 Some(ms) => format!("unreachable for {}", length(ms)),
                 None => "not seen since the current Raft leader was elected".to_owned(),
             };
-            let line = self.paint.bad(&format!("{:<12} {last_seen}", missing.member));
+            let line = self
+                .paint
+                .bad(&format!("{:<12} {last_seen}", missing.member));
             self.item(&line);
         }
         self.item("Failover continues automatically once enough of these members are back.");

@@ -11,10 +11,15 @@ impl Screen {
     pub(super) fn members(&mut self, status: &StatusView) {
         self.heading("Members");
         let in_force = status.confirming.in_force.as_ref();
-        let is_sync_required = in_force.is_some_and(|quorum| status.confirming.wanted_k > 0 || quorum.k > 0);
+        let is_sync_required =
+            in_force.is_some_and(|quorum| status.confirming.wanted_k > 0 || quorum.k > 0);
         for member in &status.members {
             let mut line = self.member(member);
-            if let Some(reason) = member.why_not_confirming.as_ref().filter(|_| is_sync_required) {
+            if let Some(reason) = member
+                .why_not_confirming
+                .as_ref()
+                .filter(|_| is_sync_required)
+            {
                 let _ = write!(line, "; not synchronous: {reason}");
             }
             self.item(&line);

@@ -115,7 +115,11 @@ impl Screen {
             (name, None) => format!("Cluster {name}, no data yet"),
         };
         let title = self.paint.heading(&title);
-        let _ = writeln!(self.text, "{title}, as reported by {}\n", status.answered_by);
+        let _ = writeln!(
+            self.text,
+            "{title}, as reported by {}\n",
+            status.answered_by
+        );
         if status.is_stale {
             let text = format!(
                 "{} cannot reach a quorum; this view may be out of date",
@@ -132,7 +136,10 @@ impl Screen {
             self.line("PAUSED", &text);
         }
         for maintenance in &status.maintenance {
-            let text = format!("{} until {}, by {}", maintenance.member, maintenance.until, maintenance.by);
+            let text = format!(
+                "{} until {}, by {}",
+                maintenance.member, maintenance.until, maintenance.by
+            );
             let text = self.paint.warn(&text);
             self.line("Maintenance", &text);
         }
@@ -224,7 +231,9 @@ impl Screen {
                 (Some(holder), _) => {
                     format!("NONE; writes are unavailable (last primary: {holder})")
                 }
-                (None, Some(initializer)) => format!("none yet; {initializer} is bootstrapping the cluster"),
+                (None, Some(initializer)) => {
+                    format!("none yet; {initializer} is bootstrapping the cluster")
+                }
                 (None, None) => "none yet".to_owned(),
             };
             return self.paint.bad(&text);
@@ -325,7 +334,10 @@ impl Screen {
         if status.not_granted.is_empty() {
             return;
         }
-        self.heading(&format!("Capabilities not available on the host of {}", status.answered_by));
+        self.heading(&format!(
+            "Capabilities not available on the host of {}",
+            status.answered_by
+        ));
         for line in &status.not_granted {
             self.item(line);
         }

@@ -100,7 +100,9 @@ impl Identities {
         let text = secret_file::read(path).map_err(invalid)?;
         let found = parse(&text).map_err(invalid)?;
         match found.0.is_empty() {
-            true => Err(invalid("the file contains no private key (AGE-SECRET-KEY-1…)".to_owned())),
+            true => Err(invalid(
+                "the file contains no private key (AGE-SECRET-KEY-1…)".to_owned(),
+            )),
             false => Ok(found),
         }
     }
@@ -195,10 +197,11 @@ pub(crate) async fn wrap(
     reader: &Recipient,
 ) -> Result<Put, Error> {
     let name = names::wrapped_key(database, Recipient::of(data_key).as_str(), reader.as_str());
-    let wrapped = age::encrypt(reader.key(), &document(data_key)).map_err(|error| Error::BadKey {
-        name: name.clone(),
-        reason: error.to_string(),
-    })?;
+    let wrapped =
+        age::encrypt(reader.key(), &document(data_key)).map_err(|error| Error::BadKey {
+            name: name.clone(),
+            reason: error.to_string(),
+        })?;
     repository.put_new(&name, Bytes::from(wrapped)).await
 }
 
@@ -221,7 +224,8 @@ pub(crate) async fn open(
             reason,
         };
         let text = age::decrypt(identity, &wrapped).map_err(|error| invalid(error.to_string()))?;
-        let text = String::from_utf8(text).map_err(|_| invalid("the key is not valid UTF-8".to_owned()))?;
+        let text = String::from_utf8(text)
+            .map_err(|_| invalid("the key is not valid UTF-8".to_owned()))?;
         let found = parse(&text).map_err(invalid)?;
         return match found.0.into_iter().next() {
             Some((public, identity)) if public.as_str() == data_key => Ok(identity),
@@ -229,7 +233,10 @@ pub(crate) async fn open(
         };
     }
     // Only needed for the error message.
-    let readers = match repository.list(&names::wrapped_keys(database, data_key)).await {
+    let readers = match repository
+        .list(&names::wrapped_keys(database, data_key))
+        .await
+    {
         Ok(objects) => objects
             .iter()
             .filter_map(|object| names::reader_of(object))

@@ -37,7 +37,12 @@ impl Fixture {
             identity: identity.map(Path::to_owned),
             ..Options::default()
         };
-        let temp_dir = self.temp_dir.path().join("repository").display().to_string();
+        let temp_dir = self
+            .temp_dir
+            .path()
+            .join("repository")
+            .display()
+            .to_string();
         Repository::open_with(&temp_dir, options).expect("opens")
     }
 
@@ -157,7 +162,10 @@ async fn wal_comes_back_with_the_key_and_one_run_has_one_data_key() {
     let restored = fixture.fetch(&fixture.reader()).await.expect("read");
     assert_eq!(restored.as_deref(), Some(&b"some WAL"[..]));
     // The next process has its own data key. The same content under both keys is not a conflict.
-    assert_eq!(fixture.push(&fixture.writer(), 4, b"some WAL").await, Put::Stored);
+    assert_eq!(
+        fixture.push(&fixture.writer(), 4, b"some WAL").await,
+        Put::Stored
+    );
     assert_eq!(writer.list(&names::keys(7)).await.expect("listed").len(), 2);
     let restored = fixture.fetch(&fixture.reader()).await.expect("read");
     assert_eq!(restored.as_deref(), Some(&b"some WAL"[..]));
@@ -324,7 +332,13 @@ async fn what_was_plain_stays_plain_and_is_read_beside_what_is_encrypted() {
     // After encryption is enabled, a reader without a key can still read the unencrypted objects.
     fixture.push(&fixture.writer(), 4, b"some WAL").await;
     assert!(fixture.fetch(&plain).await.expect("read").is_some());
-    assert!(fixture.fetch(&fixture.reader()).await.expect("read").is_some());
+    assert!(
+        fixture
+            .fetch(&fixture.reader())
+            .await
+            .expect("read")
+            .is_some()
+    );
     assert!(fixture.restore(&plain, "restored").await.is_ok());
 }
 

@@ -119,8 +119,13 @@ impl Info {
 
     /// The original tablespace locations of the backup selected with `--set`.
     pub fn tablespaces(&self) -> Places {
-        let reported = self.backup.iter().flat_map(|backup| &backup.tablespace).flatten();
-        reported.map(|tablespace| (tablespace.oid.to_string(), tablespace.destination.clone()))
+        let reported = self
+            .backup
+            .iter()
+            .flat_map(|backup| &backup.tablespace)
+            .flatten();
+        reported
+            .map(|tablespace| (tablespace.oid.to_string(), tablespace.destination.clone()))
             .collect()
     }
 }
@@ -145,7 +150,11 @@ impl Backup {
             database: database.system_id,
             major: database.version.split('.').next()?.parse().ok()?,
             member: member.or_else(|| ELSEWHERE.parse().ok())?,
-            epoch: Epoch(annotation("epoch").and_then(|value| value.parse().ok()).unwrap_or(0)),
+            epoch: Epoch(
+                annotation("epoch")
+                    .and_then(|value| value.parse().ok())
+                    .unwrap_or(0),
+            ),
             timeline: TimelineId(timeline),
             start: lsn.start.parse::<Lsn>().ok()?,
             end: lsn.stop.parse().ok()?,

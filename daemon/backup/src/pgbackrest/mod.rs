@@ -74,7 +74,8 @@ impl Stanza {
     /// Returns a message if the stanza name is invalid.
     pub(crate) fn at(location: &str, config: Option<&Path>) -> Result<Stanza, String> {
         let name = location.strip_prefix(SCHEME).unwrap_or_default();
-        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        let is_valid =
+            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         if name.is_empty() || !name.bytes().all(is_valid) {
             return Err(format!(
                 "invalid stanza name `{name}` (expected {SCHEME}NAME, with letters, digits, \
@@ -205,7 +206,9 @@ impl Stanza {
         let is_problem = |line: &String| line.contains("invalid") || line.contains("missing");
         match lines.iter().any(|line| line == "status: ok") {
             true => Ok(Vec::new()),
-            false if lines.iter().any(is_problem) => Ok(lines.into_iter().filter(is_problem).collect()),
+            false if lines.iter().any(is_problem) => {
+                Ok(lines.into_iter().filter(is_problem).collect())
+            }
             false => Ok(vec![format!(
                 "pgbackrest verify reported: {}",
                 lines.join("; ")

@@ -150,7 +150,10 @@ impl Shown {
                     reason: error.to_string(),
                 }
             })?;
-        for (path, entry) in entries.into_iter().filter(|(_, entry)| entry.kind == "file") {
+        for (path, entry) in entries
+            .into_iter()
+            .filter(|(_, entry)| entry.kind == "file")
+        {
             let file = path.rsplit('/').next().unwrap_or(&path);
             let (name, hash) = file.split_once('-').unwrap_or((file, ""));
             let Ok(name) = WalName::parse(name) else {
@@ -274,10 +277,14 @@ impl ObjectStore for Shown {
                 Ok(objects) => objects,
                 Err(error) => return vec![Err(error)],
             };
-            let within = objects
-                .iter()
-                .filter(|(path, _)| prefix.as_ref().is_none_or(|prefix| path.prefix_matches(prefix)));
-            within.map(|(path, object)| Ok(meta(path, object))).collect()
+            let within = objects.iter().filter(|(path, _)| {
+                prefix
+                    .as_ref()
+                    .is_none_or(|prefix| path.prefix_matches(prefix))
+            });
+            within
+                .map(|(path, object)| Ok(meta(path, object)))
+                .collect()
         };
         stream::once(listed).flat_map(stream::iter).boxed()
     }

@@ -251,11 +251,7 @@ impl Unfinished {
     ///
     /// # Errors
     /// Fails on a file or store error, or if another backup has this ID.
-    pub async fn store(
-        mut self,
-        repository: &Repository,
-        spool: &Path,
-    ) -> Result<Manifest, Error> {
+    pub async fn store(mut self, repository: &Repository, spool: &Path) -> Result<Manifest, Error> {
         // An existing object is a conflict only on the first attempt.
         let is_first = !spool.join(NOTE).exists();
         self.note(spool)?;

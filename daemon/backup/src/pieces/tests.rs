@@ -94,7 +94,11 @@ impl Fixture {
             let fetched = manifest::fetch(&self.repository(), stored, &file.name, &back).await;
             fetched.expect("fetched");
             let expected = content_of(&file.name);
-            assert!(std::fs::read(&back).expect("read") == expected, "{}", file.name);
+            assert!(
+                std::fs::read(&back).expect("read") == expected,
+                "{}",
+                file.name
+            );
             assert_eq!(file.bytes, expected.len() as u64);
         }
     }
@@ -108,7 +112,11 @@ async fn a_large_file_comes_back_from_its_pieces_and_a_small_one_is_one_object()
         assert_eq!(pieces, [5, 0]);
         fixture.require_whole(&stored).await;
         let left = std::fs::read(fixture.files().join("base.tar")).expect("read");
-        assert_eq!(left, vec![0; 4500], "the stored chunks were not deallocated");
+        assert_eq!(
+            left,
+            vec![0; 4500],
+            "the stored chunks were not deallocated"
+        );
         let listed = fixture.repository().list("7/backup/one").await;
         assert_eq!(listed.expect("listed").len(), 5 + 1 + 1);
         assert!(unfinished(&fixture.repository(), &fixture.files()).is_none());
@@ -125,7 +133,10 @@ async fn what_was_interrupted_goes_on_with_what_is_missing() {
         };
         let (first, blocked) = (object_path("base.tar.0000"), object_path("base.tar.0003"));
         std::fs::create_dir_all(&blocked).expect("made");
-        let failed = fixture.go_on(upload).await.expect_err("a directory blocks the object");
+        let failed = fixture
+            .go_on(upload)
+            .await
+            .expect_err("a directory blocks the object");
         assert!(failed.to_string().contains("base.tar.0003"), "{failed}");
 
         let saved = unfinished(&fixture.repository(), &fixture.files()).expect("noted");
@@ -196,7 +207,8 @@ async fn pieces_are_stored_while_the_file_is_still_written() {
         let (written, is_written) = watch::channel(false);
         let (hold, _) = watch::channel(false);
         let indexed = AtomicU64::new(u64::MAX);
-        let ahead = upload.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
+        let ahead =
+            upload.store_ahead(&repository, &files, "base.tar", is_written, &hold, &indexed);
         let wait_for_chunks = async {
             while repository.list("7/backup/one").await.expect("listed").len() < 3 {
                 tokio::time::sleep(Duration::from_millis(5)).await;

@@ -52,7 +52,9 @@ pub async fn stock(repository: &Repository, database: u64) -> Result<Stock, Erro
         match manifest::read(repository, database, &id).await? {
             Some(manifest) => inventory.backups.push(manifest),
             // A directory repository keeps the empty directory of a pruned backup.
-            None => inventory.parts.extend(parts(repository, database, id).await?),
+            None => inventory
+                .parts
+                .extend(parts(repository, database, id).await?),
         }
     }
     inventory.archive = Archive::read(repository, database).await?;
@@ -73,9 +75,17 @@ async fn orphans(
 ) -> Result<Vec<String>, Error> {
     let mut unused: BTreeSet<String> = BTreeSet::new();
     unused.extend(repository.folders(&names::keys(database)).await?);
-    let used = inventory.backups.iter().filter_map(|backup| backup.key.as_deref());
+    let used = inventory
+        .backups
+        .iter()
+        .filter_map(|backup| backup.key.as_deref());
     let objects = inventory.archive.objects.values().flatten();
-    let objects = objects.chain(inventory.parts.iter().flat_map(|incomplete| &incomplete.objects));
+    let objects = objects.chain(
+        inventory
+            .parts
+            .iter()
+            .flat_map(|incomplete| &incomplete.objects),
+    );
     for key in used.chain(objects.filter_map(|object| names::data_key(object))) {
         unused.remove(key);
     }
@@ -183,16 +193,31 @@ pub async fn perform(
 }
 
 /// Builds the record for a plan.
-pub fn record(inventory: &Stock, plan: &Plan, policy: Policy, by: String, at_unix_ms: i64) -> Record {
+pub fn record(
+    inventory: &Stock,
+    plan: &Plan,
+    policy: Policy,
+    by: String,
+    at_unix_ms: i64,
+) -> Record {
     let is_deleted = |backup: &&Manifest| plan.backups.contains(&backup.id);
     Record {
         format: FORMAT,
         at_unix_ms,
         by,
         policy,
-        backups: inventory.backups.iter().filter(is_deleted).cloned().collect(),
+        backups: inventory
+            .backups
+            .iter()
+            .filter(is_deleted)
+            .cloned()
+            .collect(),
         parts: plan.parts.clone(),
-        wal: plan.wal.iter().map(|name| name.as_str().to_owned()).collect(),
+        wal: plan
+            .wal
+            .iter()
+            .map(|name| name.as_str().to_owned())
+            .collect(),
     }
 }
 

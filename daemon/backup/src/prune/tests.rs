@@ -38,7 +38,8 @@ async fn fill(dir: &Path, repository: Repository) -> Repository {
             extent: Extent::Full,
             files: Vec::new(),
         };
-        let stored = manifest::store(&repository, template, &folder, &["base.tar".to_owned()]).await;
+        let stored =
+            manifest::store(&repository, template, &folder, &["base.tar".to_owned()]).await;
         stored.expect("stored");
     }
     for number in 1..10_u64 {

@@ -147,7 +147,9 @@ pub fn plan(inventory: &Stock, policy: Policy, now_unix_ms: i64) -> Result<Plan,
     plan.wal_kept -= plan.wal.len();
     let is_needed = |object: &&String| {
         let segment = stream::segment_of(object);
-        segment.is_some_and(|segment| is_kept(&segment) && !inventory.archive.objects.contains_key(&segment))
+        segment.is_some_and(|segment| {
+            is_kept(&segment) && !inventory.archive.objects.contains_key(&segment)
+        })
     };
     let pieces = inventory.pieces.iter().filter(|object| !is_needed(object));
     plan.pieces = pieces.cloned().collect();
@@ -188,7 +190,11 @@ impl Lines {
         let real = histories
             .filter(|(_, lines)| lineage::is_real(lines))
             .map(|(timeline, _)| *timeline);
-        let archived = inventory.archive.objects.keys().filter(|name| name.is_segment());
+        let archived = inventory
+            .archive
+            .objects
+            .keys()
+            .filter(|name| name.is_segment());
         let mut all: BTreeSet<TimelineId> = archived.filter_map(archive::timeline_of).collect();
         all.extend(real);
         all.extend(inventory.backups.iter().map(|backup| backup.timeline));
@@ -221,7 +227,9 @@ impl Lines {
         let from = size.number(backup.start);
         let mut timelines = self.in_use.clone();
         timelines.extend([backup.timeline, self.main]);
-        let timelines = timelines.into_iter().filter(|to| reaches(inventory, backup, *to));
+        let timelines = timelines
+            .into_iter()
+            .filter(|to| reaches(inventory, backup, *to));
         let range = |span: Stretch| Range {
             timeline: span.timeline,
             from,
@@ -267,8 +275,11 @@ fn reasons<'a>(
     }
     for timeline in &timelines.in_use {
         let mut before = backups.iter().rev();
-        let base = before
-            .find(|backup| backup.ended_unix_ms <= since && reaches(inventory, backup, *timeline) && is_complete(backup));
+        let base = before.find(|backup| {
+            backup.ended_unix_ms <= since
+                && reaches(inventory, backup, *timeline)
+                && is_complete(backup)
+        });
         if let Some(base) = base {
             let reason = format!("needed for the start of the window on timeline {timeline}");
             add(&base.id, reason, true);
@@ -307,7 +318,9 @@ fn reasons<'a>(
             }
         }
     }
-    let builds_on = backups.iter().filter(|backup| keep.contains_key(&backup.id));
+    let builds_on = backups
+        .iter()
+        .filter(|backup| keep.contains_key(&backup.id));
     let needed = builds_on.flat_map(|backup| backup.builds_on().iter().map(|id| (id, &backup.id)));
     for (id, dependent) in needed.collect::<Vec<_>>() {
         let text = format!("{dependent} depends on it");
@@ -331,7 +344,10 @@ fn keys(inventory: &Stock, plan: &Plan) -> Vec<String> {
     };
     let wal = inventory.archive.objects.values().flatten();
     let of_names = |name: &String| names::data_key(name).map(str::to_owned);
-    let mut found: BTreeSet<String> = deleted.iter().filter_map(|backup| backup.key.clone()).collect();
+    let mut found: BTreeSet<String> = deleted
+        .iter()
+        .filter_map(|backup| backup.key.clone())
+        .collect();
     found.extend(parts(true).filter_map(of_names));
     found.extend(inventory.orphans.iter().cloned());
     for key in kept.iter().filter_map(|backup| backup.key.as_ref()) {
@@ -368,7 +384,10 @@ fn require_known(inventory: &Stock) -> Result<Option<SegmentSize>, Refused> {
             "could not determine the WAL segment size".to_owned(),
         ));
     }
-    let invalid = inventory.backups.iter().find(|backup| backup.start == Lsn::ZERO);
+    let invalid = inventory
+        .backups
+        .iter()
+        .find(|backup| backup.start == Lsn::ZERO);
     match invalid {
         Some(backup) => Err(Refused(format!("backup {} has no start LSN", backup.id))),
         None => Ok(inventory.size),

@@ -100,7 +100,8 @@ fn live(seed: u64) -> Life {
                 // history.
                 let histories = &cluster.stock.archive.histories;
                 let before = cluster.stock.backups.last().filter(|backup| {
-                    backup.end <= start && lineage::reaches(histories, backup.timeline, backup.end, timeline)
+                    backup.end <= start
+                        && lineage::reaches(histories, backup.timeline, backup.end, timeline)
                 });
                 if let Some(before) = before.filter(|_| !number.is_multiple_of(3)) {
                     let chain = before.builds_on().iter().chain([&before.id]);
@@ -150,8 +151,13 @@ fn archive(inventory: &mut Stock, timeline: TimelineId, from: Lsn, to: Lsn) {
 /// The inventory after pruning.
 fn pruned(inventory: &Stock, plan: &Plan) -> Stock {
     let mut remaining = inventory.clone();
-    remaining.backups.retain(|backup| !plan.backups.contains(&backup.id));
-    remaining.archive.objects.retain(|name, _| !plan.wal.contains(name));
+    remaining
+        .backups
+        .retain(|backup| !plan.backups.contains(&backup.id));
+    remaining
+        .archive
+        .objects
+        .retain(|name, _| !plan.wal.contains(name));
     remaining
 }
 
@@ -160,7 +166,10 @@ fn is_whole(inventory: &Stock, backup: &Manifest, to: Lsn, timeline: TimelineId)
     let path = lineage::path(&inventory.archive.histories, timeline);
     (size().number(backup.start)..=size().number(to)).all(|number| {
         let timeline = lineage::timeline_of(&path, size(), number).expect("it has begun");
-        inventory.archive.objects.contains_key(&name(timeline, number))
+        inventory
+            .archive
+            .objects
+            .contains_key(&name(timeline, number))
     })
 }
 
@@ -222,7 +231,9 @@ fn whatever_the_cluster_lived_through_each_moment_of_the_window_is_restorable_as
         }
         let of_main = |inventory: &Stock| {
             let backups = inventory.backups.iter();
-            backups.filter(|backup| reaches(inventory, backup, main)).count()
+            backups
+                .filter(|backup| reaches(inventory, backup, main))
+                .count()
         };
         assert!(of_main(&remaining) >= policy.at_least.min(of_main(&cluster.stock)));
         // Pruning is idempotent.
@@ -279,7 +290,11 @@ fn the_base_of_the_window_stays_and_what_is_older_goes() {
 #[test]
 fn the_number_pins_and_leases_keep_what_the_window_does_not() {
     let mut cluster = three();
-    let deleted = |cluster: &Life, policy| plan(&cluster.stock, policy, cluster.now).expect("a plan").backups;
+    let deleted = |cluster: &Life, policy| {
+        plan(&cluster.stock, policy, cluster.now)
+            .expect("a plan")
+            .backups
+    };
     assert_eq!(deleted(&cluster, days(0, 1)), ["b001", "b002"]);
     assert_eq!(deleted(&cluster, days(0, 2)), ["b001"]);
     cluster.stock.leases.push(Lease {
@@ -313,7 +328,8 @@ fn a_chain_stays_as_long_as_its_last_backup_does() {
     let chain = |ids: &[&str]| Extent::Since(ids.iter().map(|id| (*id).to_owned()).collect());
     cluster.stock.backups[1].extent = chain(&["b001"]);
     cluster.stock.backups[2].extent = chain(&["b001", "b002"]);
-    let plan = |cluster: &Life| super::plan(&cluster.stock, days(0, 1), cluster.now).expect("a plan");
+    let plan =
+        |cluster: &Life| super::plan(&cluster.stock, days(0, 1), cluster.now).expect("a plan");
     let kept = plan(&cluster);
     assert!(kept.backups.is_empty(), "{kept:?}");
     assert_eq!(kept.keep["b001"], ["b003 depends on it"]);
@@ -339,7 +355,10 @@ fn when_it_cannot_be_told_nothing_goes() {
         parent: TimelineId(1),
         end: Lsn(MIB),
     };
-    inventory.archive.histories.insert(TimelineId(3), vec![line]);
+    inventory
+        .archive
+        .histories
+        .insert(TimelineId(3), vec![line]);
     assert!(reason(&inventory).contains("take a backup first"));
     let mut inventory = three().stock;
     inventory.size = None;

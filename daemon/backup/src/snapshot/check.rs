@@ -39,7 +39,10 @@ pub fn check(path: &Path) -> Result<Document, Error> {
                 [] => bad(&path, reason),
                 damaged_entries => bad(
                     &path,
-                    format!("{reason}; modified or truncated: {}", damaged_entries.join(", ")),
+                    format!(
+                        "{reason}; modified or truncated: {}",
+                        damaged_entries.join(", ")
+                    ),
                 ),
             })
         }
@@ -70,7 +73,8 @@ fn whole(path: &Path) -> Result<(), Error> {
     io::copy(&mut content, &mut io::sink()).map_err(&read)?;
     let found = content.end().hash;
     if found != expected_hash {
-        let reason = format!("the SHA-256 of its content is {found}, but the footer has {expected_hash}");
+        let reason =
+            format!("the SHA-256 of its content is {found}, but the footer has {expected_hash}");
         return Err(bad(path, reason));
     }
     match footer(&expected_hash).map_err(&read)? == end {

@@ -62,9 +62,14 @@ pub fn pack(metadata: &Facts, dir: &Path, files: &[String], into: &Path) -> Resu
     const KNOWN: [&str; 3] = ["base.tar", "pg_wal.tar", "backup_manifest"];
     let is_known = |file: &str| KNOWN.contains(&file) || manifest::tablespace(file).is_some();
     if let Some(other) = files.iter().find(|file| !is_known(file)) {
-        return Err(Error::Refused(format!("unexpected file {other} in the base backup")));
+        return Err(Error::Refused(format!(
+            "unexpected file {other} in the base backup"
+        )));
     }
-    let tablespaces = match files.iter().any(|name| manifest::tablespace(name).is_some()) {
+    let tablespaces = match files
+        .iter()
+        .any(|name| manifest::tablespace(name).is_some())
+    {
         true => tablespaces_of(&dir.join("base.tar"))?,
         false => Places::new(),
     };
@@ -102,7 +107,11 @@ pub fn pack(metadata: &Facts, dir: &Path, files: &[String], into: &Path) -> Resu
         major: metadata.major,
         began_unix_ms: metadata.began_unix_ms,
         ended_unix_ms: metadata.ended_unix_ms,
-        recipients: metadata.recipients.iter().map(ToString::to_string).collect(),
+        recipients: metadata
+            .recipients
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         members: members(metadata),
         tablespaces,
         pieces,
@@ -115,18 +124,21 @@ fn tablespaces_of(base: &Path) -> Result<Places, Error> {
     let read = failed("read", base);
     let mut file = File::open(base).map_err(&read)?;
     let map = tablespaces::read_map(&mut file).map_err(&read)?;
-    map.ok_or_else(|| {
-        Error::Refused("the base backup has no tablespace_map".to_owned())
-    })
+    map.ok_or_else(|| Error::Refused("the base backup has no tablespace_map".to_owned()))
 }
 
 fn whose(metadata: &Facts) -> Result<(ClusterName, Origin, u64), Error> {
     let state = &metadata.state;
     let (Some(identity), Some(database)) = (&state.identity, state.system_identifier) else {
-        return Err(Error::Refused("the cluster has not been bootstrapped yet".to_owned()));
+        return Err(Error::Refused(
+            "the cluster has not been bootstrapped yet".to_owned(),
+        ));
     };
     // A cluster restored from a snapshot must also leave its origin's repositories untouched.
-    let inherited = state.origin.iter().flat_map(|origin| origin.repositories.clone());
+    let inherited = state
+        .origin
+        .iter()
+        .flat_map(|origin| origin.repositories.clone());
     let snapshot = state.snapshots.get(&metadata.id);
     let parts = snapshot.iter().flat_map(|snapshot| snapshot.parts.values());
     let own = parts.filter_map(|part| part.repository.clone());

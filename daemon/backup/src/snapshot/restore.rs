@@ -66,7 +66,10 @@ pub fn restore(request: &Restore<'_>, on_start: impl FnOnce(&Document)) -> Resul
     let settings = settings(request.file, &document, &identities)?;
     crate::folders::remove_lost_and_found(request.into)?;
     on_start(&document);
-    let folders = tablespace_dirs.values().map(PathBuf::as_path).chain([request.into]);
+    let folders = tablespace_dirs
+        .values()
+        .map(PathBuf::as_path)
+        .chain([request.into]);
     let folders: Vec<(&Path, bool)> = folders.map(|dir| (dir, dir.exists())).collect();
     let done = unpack_and_verify(request, &document, &tablespace_dirs, settings, &identities);
     if done.is_err() {
@@ -84,7 +87,8 @@ pub fn restore(request: &Restore<'_>, on_start: impl FnOnce(&Document)) -> Resul
 /// The destination of each tablespace.
 fn places(document: &Document, map: &[(PathBuf, PathBuf)]) -> Places {
     let originals = document.tablespaces.iter();
-    let mapped = originals.map(|(number, original)| (number.clone(), tablespaces::ours(original, map)));
+    let mapped =
+        originals.map(|(number, original)| (number.clone(), tablespaces::ours(original, map)));
     mapped.collect()
 }
 
@@ -112,7 +116,9 @@ fn problems(
         found.push(reason);
     }
     let mut given = identities.public().map(ToString::to_string);
-    if !document.recipients.is_empty() && !given.any(|recipient| document.recipients.contains(&recipient)) {
+    if !document.recipients.is_empty()
+        && !given.any(|recipient| document.recipients.contains(&recipient))
+    {
         found.push(format!(
             "the snapshot is encrypted: the private key of {} is required (--identity FILE)",
             document.recipients.join(" or ")
@@ -169,7 +175,10 @@ fn read_piece<T>(
         io::copy(&mut content, &mut io::sink()).map_err(&read)?;
         return match content.end().hash == piece.sha256 {
             true => Ok(taken),
-            false => Err(bad(file, format!("entry {} does not match its hash", piece.entry))),
+            false => Err(bad(
+                file,
+                format!("entry {} does not match its hash", piece.entry),
+            )),
         };
     }
     Err(bad(file, format!("entry {} is missing", piece.entry)))
@@ -225,9 +234,7 @@ fn unpack_and_verify(
             let mut archive = tar::Archive::new(content);
             archive.set_preserve_permissions(true);
             archive.set_overwrite(true);
-            archive
-                .unpack(&dir)
-                .map_err(failed("unpack into", &dir))
+            archive.unpack(&dir).map_err(failed("unpack into", &dir))
         })?;
     }
     let manifest = piece(request.file, document, "backup_manifest")?;

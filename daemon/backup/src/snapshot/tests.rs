@@ -55,7 +55,11 @@ impl Fixture {
     }
 
     /// Adds files at the start of `base.tar`, and further archives.
-    fn with(recipients: Vec<Recipient>, first: &[(&str, &[u8])], more: &[(&str, Vec<u8>)]) -> Fixture {
+    fn with(
+        recipients: Vec<Recipient>,
+        first: &[(&str, &[u8])],
+        more: &[(&str, Vec<u8>)],
+    ) -> Fixture {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let spool = temp_dir.path().join("spool");
         std::fs::create_dir(&spool).expect("made");
@@ -120,7 +124,11 @@ fn what_was_packed_comes_back_with_a_note_of_where_it_came_from() {
     let fixture = Fixture::new(Vec::new());
     let found = check(&fixture.file).expect("the snapshot is intact");
     assert_eq!(found.origin.cluster, ClusterId("old".to_owned()));
-    let names: Vec<&str> = found.pieces.iter().map(|piece| piece.name.as_str()).collect();
+    let names: Vec<&str> = found
+        .pieces
+        .iter()
+        .map(|piece| piece.name.as_str())
+        .collect();
     let wanted = [
         "cluster-state.json",
         "settings.json",
@@ -140,7 +148,11 @@ fn what_was_packed_comes_back_with_a_note_of_where_it_came_from() {
     assert!(note.contains("\"cluster\": \"old\""), "{note}");
     let again = fixture.restore(15, None).expect_err("not empty any more");
     assert!(again.contains("not empty"), "{again}");
-    assert_eq!(content(&into, "big").len(), 100_000, "the directory was modified");
+    assert_eq!(
+        content(&into, "big").len(),
+        100_000,
+        "the directory was modified"
+    );
 }
 
 /// The `tar` tool can read a snapshot.
@@ -167,7 +179,8 @@ fn every_flipped_byte_and_every_cut_is_found_before_anything_is_touched() {
     let bytes = std::fs::read(&fixture.file).expect("read");
     let size = bytes.len();
     // Every byte of the headers and the footer, and a sample of the rest.
-    let offsets = (0..size).filter(|offset| *offset < 600 || *offset > size - 2100 || offset % 97 == 0);
+    let offsets =
+        (0..size).filter(|offset| *offset < 600 || *offset > size - 2100 || offset % 97 == 0);
     for offset in offsets {
         let mut other = bytes.clone();
         other[offset] ^= 0x20;
@@ -182,7 +195,9 @@ fn every_flipped_byte_and_every_cut_is_found_before_anything_is_touched() {
     }
     assert!(!fixture.temp_dir.path().join("data").exists());
     std::fs::write(&fixture.file, &bytes).expect("written");
-    fixture.restore(15, None).expect("the same file, whole again");
+    fixture
+        .restore(15, None)
+        .expect("the same file, whole again");
 }
 
 #[test]
@@ -214,7 +229,10 @@ fn another_major_is_refused_with_everything_else_that_is_wrong() {
         reason.contains("PostgreSQL 15") && reason.contains("not empty"),
         "{reason}"
     );
-    assert_eq!(content(&fixture.temp_dir.path().join("data"), "mine"), b"mine");
+    assert_eq!(
+        content(&fixture.temp_dir.path().join("data"), "mine"),
+        b"mine"
+    );
 }
 
 #[test]

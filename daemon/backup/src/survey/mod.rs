@@ -112,7 +112,8 @@ pub async fn look(
             .cloned();
         if archived.is_none() {
             let (_, missing) = judge(&contents, newest.as_ref());
-            contents.archive
+            contents
+                .archive
                 .await_uploads(repository, database, &missing)
                 .await?;
         }
@@ -144,7 +145,11 @@ pub async fn look(
 
 /// Retention keeps the ancestors of a backup, but not the WAL between them.
 async fn exempt_pruned_bases(repository: &Repository, contents: &mut Held) -> Result<(), Error> {
-    let needed: BTreeSet<&String> = contents.backups.iter().flat_map(Manifest::builds_on).collect();
+    let needed: BTreeSet<&String> = contents
+        .backups
+        .iter()
+        .flat_map(Manifest::builds_on)
+        .collect();
     let bases: Vec<&Manifest> = contents
         .backups
         .iter()
@@ -290,15 +295,24 @@ pub fn judge(contents: &Held, archived: Option<&WalName>) -> (Survey, Vec<WalNam
 /// The highest segment number whose upload must have finished, judging by the newest archived
 /// segment.
 fn settled(contents: &Held, size: SegmentSize) -> Option<u64> {
-    let names = contents.archive.objects.keys().filter(|name| name.is_segment());
-    let newest = names.filter_map(|name| size.segment(name)).map(|segment| segment.number);
+    let names = contents
+        .archive
+        .objects
+        .keys()
+        .filter(|name| name.is_segment());
+    let newest = names
+        .filter_map(|name| size.segment(name))
+        .map(|segment| segment.number);
     newest.max()?.checked_sub(IN_FLIGHT)
 }
 
 /// The backups that are bases for recovery, grouped by the newest timeline they reach. In each
 /// group, the one that needs the most WAL comes first.
 fn lines(contents: &Held) -> BTreeMap<TimelineId, Vec<&Manifest>> {
-    let newest = contents.backups.iter().max_by_key(|backup| backup.ended_unix_ms);
+    let newest = contents
+        .backups
+        .iter()
+        .max_by_key(|backup| backup.ended_unix_ms);
     let mut found: BTreeMap<TimelineId, Vec<&Manifest>> = BTreeMap::new();
     for backup in &contents.backups {
         let is_newest = newest.is_some_and(|newest| newest.id == backup.id);

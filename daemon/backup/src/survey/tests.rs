@@ -42,7 +42,9 @@ fn backup(timeline: u32, number: u64) -> Manifest {
 /// are at 5, 20 and 35.
 fn held() -> Held {
     let mut archive = Archive::default();
-    let all = (1..30).map(|number| (1, number)).chain((30..50).map(|number| (3, number)));
+    let all = (1..30)
+        .map(|number| (1, number))
+        .chain((30..50).map(|number| (3, number)));
     for (timeline, number) in all {
         let name = name(timeline, number);
         let object = format!("{}/00000001-aaaaaaaaaaaaaaaa.zst", name.folder(DATABASE));
@@ -62,7 +64,10 @@ fn held() -> Held {
 }
 
 fn first(found: &Survey) -> Option<&str> {
-    found.first.as_ref().map(|earliest| earliest.backup.as_str())
+    found
+        .first
+        .as_ref()
+        .map(|earliest| earliest.backup.as_str())
 }
 
 #[test]
@@ -151,7 +156,10 @@ fn a_timeline_of_which_nothing_arrived_is_told() {
     contents.backups = vec![backup(2, 40)];
     let (found, _) = judge(&contents, None);
     assert!(
-        found.problems.iter().any(|problem| problem.contains("leads to")),
+        found
+            .problems
+            .iter()
+            .any(|problem| problem.contains("leads to")),
         "{found:?}"
     );
 }

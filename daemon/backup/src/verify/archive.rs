@@ -114,12 +114,15 @@ async fn read(
         Ok((SegmentHeader::parse(&head), head_bytes + rest))
     });
     let (header, bytes) = read.await?;
-    let begin = size.segment(name).map(|segment| size.begin(segment.number).0);
+    let begin = size
+        .segment(name)
+        .map(|segment| size.begin(segment.number).0);
     let reason = match header {
         None => Some("has an invalid WAL segment header".to_owned()),
-        Some(header) if header.database != database => {
-            Some(format!("contains WAL of another database ({})", header.database))
-        }
+        Some(header) if header.database != database => Some(format!(
+            "contains WAL of another database ({})",
+            header.database
+        )),
         Some(header) if Some(header.begin) != begin => Some(format!(
             "contains WAL of another position ({})",
             Lsn(header.begin)

@@ -38,8 +38,14 @@ pub async fn look(repository: &Repository, backup: &Manifest) -> Seen {
             Ok(Some(ancestor)) => {
                 let ancestor_result = look_at(repository, &ancestor).await;
                 result.bytes += ancestor_result.bytes;
-                result.findings.checked.extend(ancestor_result.findings.checked);
-                result.findings.problems.extend(ancestor_result.findings.problems);
+                result
+                    .findings
+                    .checked
+                    .extend(ancestor_result.findings.checked);
+                result
+                    .findings
+                    .problems
+                    .extend(ancestor_result.findings.problems);
                 continue;
             }
             Ok(None) => broken(&backup.id, id),

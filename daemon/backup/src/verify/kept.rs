@@ -55,9 +55,12 @@ fn parse(name: &str, text: &[u8]) -> Result<Report, Error> {
         name: name.to_owned(),
         reason,
     };
-    let report: Report = serde_json::from_slice(text).map_err(|error| invalid(error.to_string()))?;
+    let report: Report =
+        serde_json::from_slice(text).map_err(|error| invalid(error.to_string()))?;
     match report.format {
         FORMAT => Ok(report),
-        other => Err(invalid(format!("unsupported format {other}; this version supports {FORMAT}"))),
+        other => Err(invalid(format!(
+            "unsupported format {other}; this version supports {FORMAT}"
+        ))),
     }
 }

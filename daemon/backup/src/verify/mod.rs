@@ -63,7 +63,12 @@ pub async fn choose(
     if databases.len() > 1 {
         problems.push(format!(
             "the repository contains backups of several databases ({}): select \
-             one with --backup", databases.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+             one with --backup",
+            databases
+                .iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
         ));
         return Ok((None, problems));
     }

@@ -83,7 +83,10 @@ pub fn read(text: &[u8], backup: &Manifest) -> Listed {
 /// its end and timeline are those of the range that ends last.
 fn differs(ranges: &[Range], backup: &Manifest) -> Option<String> {
     let position = |text: &str| text.parse::<Lsn>().ok();
-    let start = ranges.iter().filter_map(|range| position(&range.start)).min();
+    let start = ranges
+        .iter()
+        .filter_map(|range| position(&range.start))
+        .min();
     let last = ranges.iter().max_by_key(|range| position(&range.end));
     let end = last.and_then(|range| position(&range.end));
     let timeline = last.map(|range| TimelineId(range.timeline));

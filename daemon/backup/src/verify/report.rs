@@ -184,7 +184,10 @@ impl Report {
     /// precedence.
     pub fn conclude(&mut self, timed_out: bool) {
         let passed = |level: &Findings| level.outcome == Outcome::Passed;
-        let all_passed = self.levels.iter().any(|findings| findings.level == self.level)
+        let all_passed = self
+            .levels
+            .iter()
+            .any(|findings| findings.level == self.level)
             && self.levels.iter().all(passed)
             && self.problems.is_empty();
         self.verdict = match (timed_out, all_passed) {
@@ -249,11 +252,18 @@ impl Report {
             let _ = writeln!(text, "  recoverable from {first} to {last}");
         }
         if let Some(rto) = measured.rto_ms {
-            let _ = writeln!(text, "  RTO {} (from the start of the restore until connections are accepted)", seconds(rto));
+            let _ = writeln!(
+                text,
+                "  RTO {} (from the start of the restore until connections are accepted)",
+                seconds(rto)
+            );
         }
         if let Some(commit) = measured.newest_commit_unix_ms {
             let age = measured.rpo_ms.map_or_else(String::new, |age| {
-                format!(": RPO {} (its age when the verification started)", seconds(age))
+                format!(
+                    ": RPO {} (its age when the verification started)",
+                    seconds(age)
+                )
             });
             let _ = writeln!(text, "  newest commit {}{age}", moment(commit));
         }

@@ -88,7 +88,9 @@ impl Fixture {
             let name = format!("{timeline:08X}00000000{number:08X}");
             fixture.push(1, &name, &segment(number)).await;
         }
-        fixture.push(1, "00000003.history", b"1\t0/500080\tno\n").await;
+        fixture
+            .push(1, "00000003.history", b"1\t0/500080\tno\n")
+            .await;
         fixture
     }
 
@@ -151,7 +153,9 @@ async fn what_is_whole_has_no_problem() {
     assert_eq!(measured.segment_bytes, Some(MIB));
     assert_eq!(measured.bytes, 4 * MIB);
     // The next primary archives an existing segment again.
-    fixture.push(2, "000000030000000000000006", &segment(6)).await;
+    fixture
+        .push(2, "000000030000000000000006", &segment(6))
+        .await;
     assert_eq!(fixture.problems().await, "");
 }
 
@@ -251,7 +255,10 @@ async fn damage_of_every_kind_is_named() {
         let found = fixture.problems().await;
         println!("{case}:\n{found}\n");
         for fragment in fragments {
-            assert!(found.contains(fragment), "{case}: no `{fragment}` in `{found}`");
+            assert!(
+                found.contains(fragment),
+                "{case}: no `{fragment}` in `{found}`"
+            );
         }
     }
 }
@@ -263,7 +270,9 @@ async fn two_contents_and_wal_of_elsewhere_are_named() {
     other[9999] = 1;
     fixture.push(2, "000000030000000000000006", &other).await;
     // These objects match their hashes, but are not the expected segments.
-    fixture.push(1, "000000030000000000000007", &segment(8)).await;
+    fixture
+        .push(1, "000000030000000000000007", &segment(8))
+        .await;
     let mut foreign = segment(8);
     foreign[24] = 9;
     fixture.push(1, "000000030000000000000008", &foreign).await;
@@ -324,11 +333,15 @@ async fn a_result_is_kept_once_and_listed() {
         problems: Vec::new(),
         levels: Vec::new(),
     };
-    let name = kept::keep(&fixture.repository, &report).await.expect("kept");
+    let name = kept::keep(&fixture.repository, &report)
+        .await
+        .expect("kept");
     assert_eq!(name, "7/verification/19700101T000005Z-x.json");
     assert!(kept::keep(&fixture.repository, &report).await.is_err());
     report.began_unix_ms = 4000;
-    kept::keep(&fixture.repository, &report).await.expect("kept");
+    kept::keep(&fixture.repository, &report)
+        .await
+        .expect("kept");
     let listed = kept::list(&fixture.repository).await.expect("listed");
     assert_eq!(listed.len(), 2);
     assert_eq!(listed[0].began_unix_ms, 4000);

@@ -120,7 +120,10 @@ async fn a_multipart_upload_never_replaces_an_object() {
         std::fs::write(spool.path().join("base.tar"), noise(9 << 20)).unwrap();
         let stored = manifest::store(writer, facts, spool.path(), &["base.tar".to_owned()]).await;
         let error = crate::chain(&stored.unwrap_err());
-        assert!(error.contains("already exists in the repository"), "{error}");
+        assert!(
+            error.contains("already exists in the repository"),
+            "{error}"
+        );
         assert_eq!(reader.size(&object).await.unwrap(), Some(5));
     }
 }

@@ -44,7 +44,10 @@ async fn what_is_deleted_under_object_lock_comes_back() {
     }
     let back = path("back");
     let fetch = async || wal::fetch(&repository, 7, &segment(1), &back).await;
-    assert!(!fetch().await.expect("asked"), "the segment must appear deleted");
+    assert!(
+        !fetch().await.expect("asked"),
+        "the segment must appear deleted"
+    );
 
     // The locked version cannot be deleted, but the delete marker can.
     let versions = server.versions(BUCKET);
@@ -57,6 +60,9 @@ async fn what_is_deleted_under_object_lock_comes_back() {
     let marker = markers.iter().find(of_wal).expect("a marker");
     let response = server.delete_version(BUCKET, marker);
     assert!(response.contains(" 204 "), "{response}");
-    assert!(fetch().await.expect("asked"), "the segment must be readable again");
+    assert!(
+        fetch().await.expect("asked"),
+        "the segment must be readable again"
+    );
     assert!(std::fs::read(&back).expect("read") == noise(1 << 20));
 }

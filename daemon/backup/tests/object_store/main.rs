@@ -187,12 +187,17 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
     let archiver = fixture.archiver();
     assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::Stored);
     assert_eq!(push(&archiver, 1, &file).await.expect("put"), Put::WasThere);
-    let backup = back_up(&archiver, fixture.folder.path()).await.expect("put");
+    let backup = back_up(&archiver, fixture.folder.path())
+        .await
+        .expect("put");
     assert_eq!(backup.files.len(), 1);
 
     let tried = check::check(&archiver, "1").await.expect("tried");
     assert!(tried.can_be_written(), "{tried:?}");
-    let may_not = tried.tried.iter().filter(|attempt| attempt.problem.is_some());
+    let may_not = tried
+        .tried
+        .iter()
+        .filter(|attempt| attempt.problem.is_some());
     let may_not: Vec<&str> = may_not.map(|attempt| attempt.what).collect();
     assert_eq!(may_not, ["read", "list", "delete"]);
 
@@ -232,11 +237,17 @@ async fn who_may_only_put_archives_and_backs_up_and_who_may_read_restores() {
 
 fn the_program_reads_it(fixture: &Room) {
     let (succeeded, output) = fixture.program(&["list"], None);
-    assert!(succeeded && output.starts_with("one  database 7"), "{output}");
+    assert!(
+        succeeded && output.starts_with("one  database 7"),
+        "{output}"
+    );
     let (succeeded, output) = fixture.program(&["key", "check"], Some(&fixture.identity));
     assert!(succeeded && output.contains("2 of 2"), "{output}");
     let (succeeded, output) = fixture.program(&["key", "check"], None);
-    assert!(!succeeded && output.contains(fixture.recipient.as_str()), "{output}");
+    assert!(
+        !succeeded && output.contains(fixture.recipient.as_str()),
+        "{output}"
+    );
     let back = fixture.path("back").display().to_string();
     let name = segment(1);
     let fetch = ["fetch", "--database", "7", name.as_str(), &back];
@@ -245,7 +256,10 @@ fn the_program_reads_it(fixture: &Room) {
     let wrong = fixture.path("wrong");
     keys::generate(&wrong).expect("made");
     let (succeeded, output) = fixture.program(&fetch, Some(&wrong));
-    assert!(!succeeded && output.contains(fixture.recipient.as_str()), "{output}");
+    assert!(
+        !succeeded && output.contains(fixture.recipient.as_str()),
+        "{output}"
+    );
 }
 
 #[tokio::test]

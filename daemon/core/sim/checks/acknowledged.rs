@@ -159,7 +159,10 @@ impl World {
             return;
         }
         let upto = commits.acknowledged;
-        let have = commits.senders.values().filter(|sender| sender.flushed >= upto);
+        let have = commits
+            .senders
+            .values()
+            .filter(|sender| sender.flushed >= upto);
         let have: BTreeSet<usize> = have.map(|sender| sender.node).collect();
         if (have.len() as u64) < u64::from(required) {
             let text = format!(
@@ -182,7 +185,9 @@ impl World {
                 Command::Activate { .. } | Command::TurnGeneration { .. }
             )
         {
-            self.violated(&format!("S9: {command:?} dropped the live sync quorum {lost}"));
+            self.violated(&format!(
+                "S9: {command:?} dropped the live sync quorum {lost}"
+            ));
         }
     }
 

@@ -39,7 +39,9 @@ impl World {
                 .filter(|(name, _)| **name != self.names[primary] && state.sync_priority(name) > 0);
             let wanted = state.settings.wanted_k().min(able.count() as u32);
             if newest.is_none_or(|rule| rule.k < wanted) {
-                problems.push(format!("L5: {wanted} standbys could be synchronous: {newest:?}"));
+                problems.push(format!(
+                    "L5: {wanted} standbys could be synchronous: {newest:?}"
+                ));
             } else if state.live_rules.len() > 1 {
                 problems.push(format!("L5: a sync quorum is not activated: {newest:?}"));
             } else if self.commits_wait(primary) {
@@ -67,7 +69,11 @@ impl World {
                 request.id, request.step
             ));
         }
-        if state.restore.as_ref().is_some_and(|restore| restore.is_open()) {
+        if state
+            .restore
+            .as_ref()
+            .is_some_and(|restore| restore.is_open())
+        {
             problems.push("L3: a restore is still open".to_owned());
         }
         if state.previous_lease.is_some() {
@@ -122,7 +128,8 @@ impl World {
         let state = self.truth.newest();
         let is_open = state.moving_request().is_some() || state.granted().is_some();
         // After an undone restore, a member's pre-restore data may have been lost with its disk.
-        let is_undone = state.restore.as_ref().map(|restore| &restore.stage) == Some(&RestoreStage::Undone);
+        let is_undone =
+            state.restore.as_ref().map(|restore| &restore.stage) == Some(&RestoreStage::Undone);
         let waits = self.nodes[leader].lead.last_verdict;
         if is_open || waits != "no-candidate" && !(is_undone && waits == "missing-members") {
             return;
@@ -152,7 +159,10 @@ impl World {
             self.run_until(self.now + SECOND / 8);
         }
         if self.now >= end {
-            let text = format!("L1: the cluster never became healthy: {}", self.unwell().join("; "));
+            let text = format!(
+                "L1: the cluster never became healthy: {}",
+                self.unwell().join("; ")
+            );
             self.violated(&text);
         }
     }
@@ -190,7 +200,11 @@ impl World {
         }
         let problems = self.unwell();
         if !problems.is_empty() && self.violations.is_empty() {
-            let incarnations: Vec<_> = self.nodes.iter().map(|node| node.durable.incarnation).collect();
+            let incarnations: Vec<_> = self
+                .nodes
+                .iter()
+                .map(|node| node.durable.incarnation)
+                .collect();
             let text = format!(
                 "not healthy within {} s: {}; {:?}, incarnations {incarnations:?}",
                 BOUND / SECOND,

@@ -28,7 +28,10 @@ impl World {
                 let cause = reign.ended_because.as_deref().unwrap_or_default();
                 RequestKind::MOVING_VERBS.contains(&cause)
             });
-        let is_restored = state.restore.as_ref().is_some_and(|restore| restore.wants_to_turn());
+        let is_restored = state
+            .restore
+            .as_ref()
+            .is_some_and(|restore| restore.wants_to_turn());
         let is_asked = is_open || was_asked || is_restored;
         let is_move = matches!(**command, Command::Grant(_) | Command::Revoke { .. });
         let resumes = matches!(&**command, Command::Grant(grant)

@@ -40,7 +40,11 @@ impl World {
     pub fn check_received(&mut self, node: usize, epoch: Epoch) {
         // This mutant deliberately keeps receiving and relies on the lease instead.
         let is_intended = self.mutant == Mutant::SealsTrustTheLease;
-        let Some(incarnation) = self.nodes[node].durable.incarnation.filter(|_| !is_intended) else {
+        let Some(incarnation) = self.nodes[node]
+            .durable
+            .incarnation
+            .filter(|_| !is_intended)
+        else {
             return;
         };
         let sealed = self

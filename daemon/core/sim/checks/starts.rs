@@ -103,7 +103,10 @@ impl World {
         // In `strict` mode, activation may depend on this copy becoming a standby.
         let may_be_needed = self.may_be_strict();
         if !(self.activated.contains(&epoch) || may_be_needed) || from == node {
-            let text = format!("S11: a {operation} from {} before activation", self.names[from]);
+            let text = format!(
+                "S11: a {operation} from {} before activation",
+                self.names[from]
+            );
             self.violated(&text);
         }
         if operation == "rewind" {

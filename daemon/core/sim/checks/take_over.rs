@@ -34,7 +34,12 @@ impl World {
         match &stamp.command {
             Command::Grant(grant) => {
                 self.note_hazards(&before, grant);
-                if self.watch.revoked_by.take().is_some_and(|revoker| revoker != vote) {
+                if self
+                    .watch
+                    .revoked_by
+                    .take()
+                    .is_some_and(|revoker| revoker != vote)
+                {
                     let event = "leader changed during a failover";
                     self.coverage.count("world", event);
                 }

@@ -53,7 +53,9 @@ impl Disk {
         contents.places.truncate(count);
         let applied = contents.places.last().map(|(log_id, _)| *log_id);
         contents.applied = applied;
-        contents.memberships.retain(|membership| *membership.log_id() <= applied);
+        contents
+            .memberships
+            .retain(|membership| *membership.log_id() <= applied);
     }
 }
 

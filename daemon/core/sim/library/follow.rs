@@ -126,7 +126,8 @@ impl World {
     pub fn mind_silence(&mut self, node: usize, every: Micros) {
         let (id, now) = (self.nodes[node].id, self.now);
         let real_raft = self.library.as_ref();
-        let last_contact = real_raft.and_then(|real_raft| real_raft.heard_at(id, &self.truth.voters, now));
+        let last_contact =
+            real_raft.and_then(|real_raft| real_raft.heard_at(id, &self.truth.voters, now));
         let raft = &mut self.nodes[node].raft;
         raft.quorum_at = raft.quorum_at.max(last_contact.unwrap_or_default());
         let is_silent = self.is_silent(node) && !self.opens_window(node, every);

@@ -103,7 +103,10 @@ impl Library {
         let (own, links) = (id.0, self.links.clone());
         let clients = Clients { own, links };
         let raft = Raft::new(own, config, clients, disk.clone(), disk);
-        let raft = self.executor.ask(raft).expect("starting needs no simulated time");
+        let raft = self
+            .executor
+            .ask(raft)
+            .expect("starting needs no simulated time");
         let raft = raft.expect("storage is readable");
         self.links.join(own, node, raft.clone());
         self.members[node].running = Some((own, raft));
@@ -114,7 +117,10 @@ impl Library {
         if let Some((id, raft)) = self.members[node].running.take() {
             self.links.leave(id);
             let ended = self.executor.ask(async move { raft.shutdown().await });
-            assert!(ended.is_some(), "openraft did not shut down on member {node}");
+            assert!(
+                ended.is_some(),
+                "openraft did not shut down on member {node}"
+            );
         }
     }
 

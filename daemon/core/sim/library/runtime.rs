@@ -33,7 +33,9 @@ thread_local! {
 }
 
 fn here<T>(work: impl FnOnce(&mut Here) -> T) -> T {
-    HERE.with_borrow_mut(|runtime| work(runtime.as_mut().expect("an executor exists on this thread")))
+    HERE.with_borrow_mut(|runtime| {
+        work(runtime.as_mut().expect("an executor exists on this thread"))
+    })
 }
 
 /// Runs the tasks of one world. A thread has at most one executor at a time.
@@ -158,7 +160,11 @@ impl Future for Sleep {
             return Poll::Ready(());
         }
         let waker = context.waker();
-        if !self.waker.as_ref().is_some_and(|registered| registered.will_wake(waker)) {
+        if !self
+            .waker
+            .as_ref()
+            .is_some_and(|registered| registered.will_wake(waker))
+        {
             here(|runtime| runtime.timers.push(until, waker.clone()));
             self.waker = Some(waker.clone());
         }

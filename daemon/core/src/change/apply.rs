@@ -412,7 +412,10 @@ pub(super) fn reign_mut(state: &mut ClusterState, epoch: Epoch) -> Result<&mut R
     let current = state.epoch();
     match &mut state.reign {
         Some(epoch_state) if epoch_state.epoch == epoch => Ok(epoch_state),
-        Some(_) | None => Err(Rejected::WrongEpoch { given: epoch, due: current }),
+        Some(_) | None => Err(Rejected::WrongEpoch {
+            given: epoch,
+            due: current,
+        }),
     }
 }
 
@@ -466,7 +469,9 @@ fn release(
         return Ok(Applied::Unchanged);
     }
     epoch_state.phase = Phase::Released;
-    epoch_state.ended_because.get_or_insert_with(|| reason.to_owned());
+    epoch_state
+        .ended_because
+        .get_or_insert_with(|| reason.to_owned());
     note(state, at, "released", Some(member), reason.to_owned());
     Ok(Applied::Changed)
 }
@@ -544,13 +549,14 @@ fn ask(
 
 /// Fails the member's open reinit requests, which a forced reinit supersedes.
 fn give_up_copies(state: &mut ClusterState, at: At, member: &MemberName, by: &str) {
-    let is_reinit =
-        |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member: target, .. } if target == member);
+    let is_reinit = |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member: target, .. } if target == member);
     let reason = format!("given up for another one by {by}");
     let mut ended = 0;
     for request in state.requests.values_mut() {
         if request.is_open() && is_reinit(&request.kind) {
-            request.step = Step::Ended(RequestOutcome::Failed { why: reason.clone() });
+            request.step = Step::Ended(RequestOutcome::Failed {
+                why: reason.clone(),
+            });
             ended += 1;
         }
     }
@@ -683,7 +689,9 @@ fn open_request<'a>(
 fn advance(state: &mut ClusterState, id: &RequestId, step: &Step) -> Result<Applied, Rejected> {
     let request = open_request(state, id)?;
     if matches!(step, Step::Ended(_)) {
-        return Err(Rejected::Refused("a request cannot be ended by a Step command; use End".to_owned()));
+        return Err(Rejected::Refused(
+            "a request cannot be ended by a Step command; use End".to_owned(),
+        ));
     }
     let is_new = request.step != *step;
     request.step = step.clone();
@@ -700,7 +708,9 @@ fn end(
     request.step = Step::Ended(outcome.clone());
     let text = match outcome {
         RequestOutcome::Done { text } => format!("{}: {text}", request.kind.verb()),
-        RequestOutcome::Failed { why: reason } => format!("{} failed: {reason}", request.kind.verb()),
+        RequestOutcome::Failed { why: reason } => {
+            format!("{} failed: {reason}", request.kind.verb())
+        }
     };
     note(state, at, "request-ended", None, text);
     Ok(Applied::Changed)

@@ -88,7 +88,8 @@ fn forget(state: &mut ClusterState, kind: RunKind) {
     while state.runs(kind).count() > RUNS_KEPT {
         let last_success = state.newest_success(kind).map(|run| run.index);
         let mut runs = state.backup_runs.iter();
-        let is_removable = |run: &BackupRun| run.what == kind && Some(run.index) != last_success && !run.is_open();
+        let is_removable =
+            |run: &BackupRun| run.what == kind && Some(run.index) != last_success && !run.is_open();
         match runs.position(is_removable) {
             Some(oldest) => drop(state.backup_runs.remove(oldest)),
             None => break,
@@ -105,9 +106,14 @@ pub(in crate::change) fn end(
     outcome: &BackupOutcome,
 ) -> Result<Applied, Rejected> {
     let epoch = state.epoch();
-    let backup_run = state.backup_runs.iter_mut().find(|candidate| candidate.index == run);
+    let backup_run = state
+        .backup_runs
+        .iter_mut()
+        .find(|candidate| candidate.index == run);
     let Some(backup_run) = backup_run else {
-        return Err(Rejected::Refused(format!("no run began at log index {run}")));
+        return Err(Rejected::Refused(format!(
+            "no run began at log index {run}"
+        )));
     };
     if backup_run.taker != *member {
         return Err(Rejected::Refused(format!(

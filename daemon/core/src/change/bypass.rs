@@ -7,7 +7,11 @@ use super::apply::{Applied, At, note};
 use super::command::Rejected;
 
 /// Records the primary's bypasses, as relayed by the leader.
-pub(in crate::change) fn tell(state: &mut ClusterState, at: At, report: &Bypass) -> Result<Applied, Rejected> {
+pub(in crate::change) fn tell(
+    state: &mut ClusterState,
+    at: At,
+    report: &Bypass,
+) -> Result<Applied, Rejected> {
     let is_primary = state
         .granted()
         .is_some_and(|epoch_state| epoch_state.holder == report.member);
@@ -18,12 +22,15 @@ pub(in crate::change) fn tell(state: &mut ClusterState, at: At, report: &Bypass)
         )));
     }
     let before = state.bypass.take();
-    let same_daemon = before
+    let same_daemon = before.as_ref().filter(|previous| {
+        previous.member == report.member && previous.daemon_start == report.daemon_start
+    });
+    let (waits, foreign_standbys) = same_daemon.map_or((0, 0), |previous| {
+        (previous.cancelled_waits, previous.strangers_ended)
+    });
+    let overrides = before
         .as_ref()
-        .filter(|previous| previous.member == report.member && previous.daemon_start == report.daemon_start);
-    let (waits, foreign_standbys) =
-        same_daemon.map_or((0, 0), |previous| (previous.cancelled_waits, previous.strangers_ended));
-    let overrides = before.as_ref().map_or(&[][..], |previous| &previous.overrides);
+        .map_or(&[][..], |previous| &previous.overrides);
     let mut lines = Vec::new();
     if overrides != report.overrides {
         let text = match report.overrides.is_empty() {

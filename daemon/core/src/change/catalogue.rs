@@ -10,7 +10,8 @@ pub(in crate::change) fn tell(
     stored: &[CataloguedBackup],
     gone: &[String],
 ) -> Applied {
-    let is_reported = |backup: &CataloguedBackup| stored.iter().any(|reported| reported.id == backup.id);
+    let is_reported =
+        |backup: &CataloguedBackup| stored.iter().any(|reported| reported.id == backup.id);
     let existing = state.catalogue.iter();
     let kept = existing.filter(|backup| !is_reported(backup) && !gone.contains(&backup.id));
     let mut next: Vec<CataloguedBackup> = kept.chain(stored).cloned().collect();

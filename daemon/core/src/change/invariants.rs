@@ -20,7 +20,8 @@ pub fn check(state: &ClusterState) -> Vec<String> {
     // A standby cluster resets its ledger when it starts to follow a remote primary.
     let is_ledger_reset = entries.is_empty() && state.standby_leader.is_some();
     if !is_ledger_reset
-        && entries.last().map(|entry| entry.epoch) != state.reign.as_ref().map(|epoch_state| epoch_state.epoch)
+        && entries.last().map(|entry| entry.epoch)
+            != state.reign.as_ref().map(|epoch_state| epoch_state.epoch)
     {
         violations.push("the latest epoch does not match the latest ledger entry".to_owned());
     }
@@ -57,10 +58,16 @@ pub fn check(state: &ClusterState) -> Vec<String> {
             ));
         }
         if epoch_state.phase != Phase::Granted && epoch_state.ended_because.is_none() {
-            violations.push(format!("epoch {} ended without a reason", epoch_state.epoch));
+            violations.push(format!(
+                "epoch {} ended without a reason",
+                epoch_state.epoch
+            ));
         }
         if !state.members.contains_key(&epoch_state.holder) {
-            violations.push(format!("lease holder {} is not a member", epoch_state.holder));
+            violations.push(format!(
+                "lease holder {} is not a member",
+                epoch_state.holder
+            ));
         }
     }
     for (index, schedule) in state.schedules.iter().enumerate() {

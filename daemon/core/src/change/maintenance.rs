@@ -19,7 +19,10 @@ pub(in crate::change) fn begin(
         by,
     } = spec;
     apply::with_a_server(state, member)?;
-    if state.granted().is_some_and(|epoch_state| epoch_state.holder == *member) {
+    if state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.holder == *member)
+    {
         return Err(Rejected::Refused(format!(
             "{member} is the primary: switch over first (`clusterctl switchover --from \
              {member}`)"
@@ -33,7 +36,9 @@ pub(in crate::change) fn begin(
         existing.by.clone_from(by);
     } else {
         if let Some(risk) = missed(state, member).filter(|_| !force) {
-            return Err(Rejected::Refused(format!("{risk}; use --force to proceed anyway")));
+            return Err(Rejected::Refused(format!(
+                "{risk}; use --force to proceed anyway"
+            )));
         }
         state.maintenance.insert(
             member.clone(),
@@ -58,7 +63,9 @@ fn missed(state: &ClusterState, member: &MemberName) -> Option<String> {
         all.filter(move |name| *name != member && Some(*name) != holder)
     };
     let mut missed = Vec::new();
-    let sync_candidates = others().filter(|standby| state.sync_priority(standby) > 0).count() as u64;
+    let sync_candidates = others()
+        .filter(|standby| state.sync_priority(standby) > 0)
+        .count() as u64;
     let k = u64::from(state.settings.wanted_k());
     if state.sync_priority(member) > 0 && sync_candidates < k {
         missed.push(format!(

@@ -25,8 +25,12 @@ pub(in crate::change) fn add(
         )));
     }
     let mut members = state.members.iter();
-    if let Some((other, _)) = members.find(|(_, existing_member)| existing_member.addresses.peer == peer) {
-        return Err(Rejected::Refused(format!("member {other} already uses the address {peer}")));
+    if let Some((other, _)) =
+        members.find(|(_, existing_member)| existing_member.addresses.peer == peer)
+    {
+        return Err(Rejected::Refused(format!(
+            "member {other} already uses the address {peer}"
+        )));
     }
     let node = NodeId(at.index);
     let member = Member {
@@ -62,7 +66,9 @@ pub(in crate::change) fn remove(
         return Err(Rejected::Refused(reason));
     }
     if let Some(reason) = missed(state, name).filter(|_| !force) {
-        return Err(Rejected::Refused(format!("{reason}; use --force to proceed anyway")));
+        return Err(Rejected::Refused(format!(
+            "{reason}; use --force to proceed anyway"
+        )));
     }
     let mut kinds = state.kinds();
     kinds.remove(name);
@@ -83,7 +89,10 @@ pub(in crate::change) fn remove(
 
 /// Why the member cannot be removed now.
 fn needed(state: &ClusterState, name: &MemberName) -> Option<String> {
-    let Some(epoch_state) = state.granted().filter(|epoch_state| epoch_state.is_activated) else {
+    let Some(epoch_state) = state
+        .granted()
+        .filter(|epoch_state| epoch_state.is_activated)
+    else {
         return Some(format!(
             "there is no primary, and {name} may have WAL that the next one needs; wait \
              until a primary is promoted"
@@ -134,7 +143,10 @@ pub(in crate::change) fn replace(
     peer: &str,
     by: &str,
 ) -> Result<Applied, Rejected> {
-    if state.granted().is_some_and(|epoch_state| epoch_state.holder == *name) {
+    if state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.holder == *name)
+    {
         return Err(Rejected::Refused(format!(
             "{name} is the primary; switch over first"
         )));

@@ -20,7 +20,11 @@ pub(in crate::change) fn tell(
             report.epoch
         )));
     }
-    let names: Vec<&str> = report.members.iter().map(|member| member.as_str()).collect();
+    let names: Vec<&str> = report
+        .members
+        .iter()
+        .map(|member| member.as_str())
+        .collect();
     let text = format!(
         "nobody is promoted before enough of them are back: {}; at risk: {at_risk}",
         names.join(", ")

@@ -27,7 +27,9 @@ pub(in crate::change) fn begin(
         if existing.id == *id {
             return match existing.wish == *spec {
                 true => Ok(Applied::Unchanged),
-                false => refused(format!("restore id {id} is already used by a different restore")),
+                false => refused(format!(
+                    "restore id {id} is already used by a different restore"
+                )),
             };
         }
         if state.is_coming_back() {
@@ -70,7 +72,9 @@ pub(in crate::change) fn begin(
 fn known<'a>(state: &'a mut ClusterState, id: &RequestId) -> Result<&'a mut Restore, Rejected> {
     match &mut state.restore {
         Some(restore) if restore.id == *id => Ok(restore),
-        Some(_) | None => Err(Rejected::Refused(format!("{id} is not the current restore"))),
+        Some(_) | None => Err(Rejected::Refused(format!(
+            "{id} is not the current restore"
+        ))),
     }
 }
 
@@ -131,14 +135,20 @@ pub(in crate::change) fn fail(
         )));
     }
     let reason = reason.to_owned();
-    restore.stage = RestoreStage::Failed { why: reason.clone() };
+    restore.stage = RestoreStage::Failed {
+        why: reason.clone(),
+    };
     let member = restore.wish.member.clone();
     note(state, at, "restore-failed", Some(&member), reason);
     Ok(Applied::Changed)
 }
 
 /// Starts a new generation, for a restore or its undo. No epoch may be granted at this point.
-pub(in crate::change) fn turn(state: &mut ClusterState, at: At, id: &RequestId) -> Result<Applied, Rejected> {
+pub(in crate::change) fn turn(
+    state: &mut ClusterState,
+    at: At,
+    id: &RequestId,
+) -> Result<Applied, Rejected> {
     if let Some(epoch_state) = state.granted() {
         return Err(Rejected::WrongPhase {
             epoch: epoch_state.epoch,
@@ -230,7 +240,9 @@ pub(in crate::change) fn confirm(
     id: &RequestId,
     by: &str,
 ) -> Result<Applied, Rejected> {
-    let is_open = state.granted().is_some_and(|epoch_state| epoch_state.is_activated);
+    let is_open = state
+        .granted()
+        .is_some_and(|epoch_state| epoch_state.is_activated);
     let restore = known(state, id)?;
     match &restore.stage {
         RestoreStage::Confirmed => return Ok(Applied::Unchanged),
@@ -261,7 +273,9 @@ pub(in crate::change) fn undo(
         RestoreStage::Undoing(_) | RestoreStage::Undone => return Ok(Applied::Unchanged),
         RestoreStage::Copying | RestoreStage::Copied(_) => {
             let reason = format!("called off by {by}; nothing was touched");
-            let stage = RestoreStage::Failed { why: reason.clone() };
+            let stage = RestoreStage::Failed {
+                why: reason.clone(),
+            };
             (stage, "restore-failed", reason)
         }
         RestoreStage::Turned { before, .. } => {

@@ -171,7 +171,11 @@ fn check_new_rule(
 }
 
 /// Adds a live sync quorum without removing any.
-pub(in crate::change) fn propose(state: &mut ClusterState, at: At, quorum: &Rule) -> Result<Applied, Rejected> {
+pub(in crate::change) fn propose(
+    state: &mut ClusterState,
+    at: At,
+    quorum: &Rule,
+) -> Result<Applied, Rejected> {
     let epoch_state = reign_mut(state, quorum.epoch)?;
     needs_granted(epoch_state)?;
     let holder = epoch_state.holder.clone();
@@ -189,14 +193,23 @@ pub(in crate::change) fn propose(state: &mut ClusterState, at: At, quorum: &Rule
     }
     state.last_rule = quorum.id;
     state.live_rules.push(quorum.clone());
-    note(state, at, "rule-proposed", Some(&holder), quorum.to_string());
+    note(
+        state,
+        at,
+        "rule-proposed",
+        Some(&holder),
+        quorum.to_string(),
+    );
     Ok(Applied::Changed)
 }
 
 /// The ids of the epoch's open proposals: all its live quorums except the first, which came from
 /// the grant or was activated.
 fn proposals(state: &ClusterState, epoch: Epoch) -> Vec<RuleId> {
-    let of_epoch = state.live_rules.iter().filter(|quorum| quorum.epoch == epoch);
+    let of_epoch = state
+        .live_rules
+        .iter()
+        .filter(|quorum| quorum.epoch == epoch);
     of_epoch.skip(1).map(|quorum| quorum.id).collect()
 }
 

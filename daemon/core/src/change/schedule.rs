@@ -25,7 +25,9 @@ pub(in crate::change) fn schedule(
     if let Some(known) = state.schedules.iter().find(|existing| existing.id == *id) {
         return match known.work == *work && known.due == *due {
             true => Ok(Applied::Unchanged),
-            false => Err(Rejected::Refused(format!("schedule id {id} is already used by a different schedule"))),
+            false => Err(Rejected::Refused(format!(
+                "schedule id {id} is already used by a different schedule"
+            ))),
         };
     }
     // This is a retry of a schedule that has already become a request.
@@ -51,7 +53,10 @@ pub(in crate::change) fn schedule(
         ));
     }
     let slot = work.slot();
-    let known = state.schedules.iter().position(|existing| existing.work.slot() == slot);
+    let known = state
+        .schedules
+        .iter()
+        .position(|existing| existing.work.slot() == slot);
     let mut instead = String::new();
     if let Some(index) = known {
         let known = &state.schedules[index];
@@ -117,7 +122,11 @@ pub(in crate::change) fn drop(
     id: &RequestId,
     reason: &str,
 ) -> Result<Applied, Rejected> {
-    let Some(index) = state.schedules.iter().position(|existing| existing.id == *id) else {
+    let Some(index) = state
+        .schedules
+        .iter()
+        .position(|existing| existing.id == *id)
+    else {
         return Ok(Applied::Unchanged);
     };
     let schedule = state.schedules.remove(index);
@@ -132,8 +141,16 @@ fn dropped(state: &mut ClusterState, at: At, schedule: &Schedule, reason: &str) 
 }
 
 /// Turns a due schedule into a request, unless the same request would be rejected if made manually.
-pub(in crate::change) fn begin(state: &mut ClusterState, at: At, id: &RequestId) -> Result<Applied, Rejected> {
-    let Some(index) = state.schedules.iter().position(|existing| existing.id == *id) else {
+pub(in crate::change) fn begin(
+    state: &mut ClusterState,
+    at: At,
+    id: &RequestId,
+) -> Result<Applied, Rejected> {
+    let Some(index) = state
+        .schedules
+        .iter()
+        .position(|existing| existing.id == *id)
+    else {
         return Ok(Applied::Unchanged);
     };
     let schedule = state.schedules.remove(index);

@@ -47,7 +47,12 @@ pub(in crate::change) fn change(
 }
 
 /// Stores validated settings and records the differences.
-pub(in crate::change) fn put_in_force(state: &mut ClusterState, at: At, next: Settings, by: &str) -> Applied {
+pub(in crate::change) fn put_in_force(
+    state: &mut ClusterState,
+    at: At,
+    next: Settings,
+    by: &str,
+) -> Applied {
     let differences = state.settings.differences(&next);
     if differences.is_empty() {
         return Applied::Unchanged;

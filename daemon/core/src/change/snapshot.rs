@@ -28,7 +28,9 @@ pub(in crate::change) fn begin(
     if let Some(existing) = state.snapshots.get(id) {
         return match existing.taker == *taker && existing.recipients == *recipients {
             true => Ok(Applied::Unchanged),
-            false => Err(Rejected::Refused(format!("snapshot id {id} is already used by a different snapshot"))),
+            false => Err(Rejected::Refused(format!(
+                "snapshot id {id} is already used by a different snapshot"
+            ))),
         };
     }
     let open = state.snapshots.iter().find(|(_, entry)| entry.is_open());
@@ -47,7 +49,10 @@ pub(in crate::change) fn begin(
             "{taker} is a witness: it has no PostgreSQL"
         )));
     }
-    if state.granted().is_none_or(|epoch_state| epoch_state.fork.is_none()) {
+    if state
+        .granted()
+        .is_none_or(|epoch_state| epoch_state.fork.is_none())
+    {
         return Err(Rejected::WrongMoment(
             "cannot take a snapshot: there is no primary".to_owned(),
         ));

@@ -36,7 +36,8 @@ pub(in crate::change) fn begin_on(
     let is_foreign = state.standby_leader.is_some();
     if !is_foreign && !state.begins() || state.granted().is_some() {
         return Err(Rejected::WrongMoment(
-            "cannot reset the timeline ledger: the data comes from this cluster's own primary".to_owned(),
+            "cannot reset the timeline ledger: the data comes from this cluster's own primary"
+                .to_owned(),
         ));
     }
     let empty_ledger = Ledger {
@@ -69,8 +70,12 @@ pub(in crate::change) fn check_own_primary(state: &ClusterState) -> Result<(), R
 }
 
 /// Why the cluster cannot become a standby cluster now, as `key: message`.
-pub(in crate::change) fn problem(state: &ClusterState, next: &crate::model::Settings) -> Option<String> {
-    let becomes_standby = next.standby_cluster.is_some() && state.settings.standby_cluster.is_none();
+pub(in crate::change) fn problem(
+    state: &ClusterState,
+    next: &crate::model::Settings,
+) -> Option<String> {
+    let becomes_standby =
+        next.standby_cluster.is_some() && state.settings.standby_cluster.is_none();
     if !becomes_standby || state.system_identifier.is_none() {
         return None;
     }
@@ -81,7 +86,9 @@ pub(in crate::change) fn problem(state: &ClusterState, next: &crate::model::Sett
             .is_some_and(|restore| restore.is_open());
     let reason = match state.granted() {
         None => "there is no primary to demote cleanly (see `clusterctl status`)",
-        Some(_) if is_busy => "a switchover, failover or restore is in progress (wait for it to finish)",
+        Some(_) if is_busy => {
+            "a switchover, failover or restore is in progress (wait for it to finish)"
+        }
         Some(_) => return None,
     };
     Some(format!("standby_cluster: {reason}"))

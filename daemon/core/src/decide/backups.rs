@@ -40,7 +40,10 @@ fn of_kind(view: &ClusterView, kind: RunKind) -> Verdict {
     if let Some(run) = view.state.open_run(kind) {
         return watch(view, run);
     }
-    let is_open = view.state.followable().is_some_and(|reign| reign.is_activated);
+    let is_open = view
+        .state
+        .followable()
+        .is_some_and(|reign| reign.is_activated);
     // A new leader has only its own report at first and would always choose itself.
     let has_all_reports = view.leading_for >= view.fresh_within();
     if view.state.pause.is_some() || !is_open || !has_all_reports {

@@ -32,7 +32,8 @@ pub fn tell(view: &ClusterView) -> Verdict {
             let interval_ms = u64::try_from(EVERY.as_millis()).unwrap_or(u64::MAX);
             // A record from the future is not recent: a clock that was set back must not suppress
             // new ones.
-            let is_recent = (recorded.at_unix_ms..recorded.at_unix_ms.saturating_add(interval_ms)).contains(&now);
+            let is_recent = (recorded.at_unix_ms..recorded.at_unix_ms.saturating_add(interval_ms))
+                .contains(&now);
             let both_empty = current.is_nothing() && recorded.is_nothing();
             !is_recent && !both_empty && !current.says_as(recorded)
         }

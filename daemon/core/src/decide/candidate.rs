@@ -12,7 +12,8 @@ use crate::model::{Epoch, Lsn, MemberName, PostgresStatus, TimelineId};
 use super::{give_way, rollback};
 
 /// Why a member is excluded after a cluster restore.
-const ANOTHER_GENERATION: &str = "has data from before the restore, or from a restore that was undone";
+const ANOTHER_GENERATION: &str =
+    "has data from before the restore, or from a restore that was undone";
 
 /// A member that could be granted the next epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,8 +94,8 @@ pub(super) fn judge_all(view: &ClusterView, mut assessment: Assessment) -> Asses
     let is_corrupt = |candidate: &Candidate| view.is_corrupt(&candidate.seal.member);
     let ranks_last = |candidate: &Candidate| {
         let report = view.fresh(&candidate.seal.member);
-        let serves_wal =
-            candidate.seal.is_running && report.is_none_or(|report| !report.health.fails("sql-access"));
+        let serves_wal = candidate.seal.is_running
+            && report.is_none_or(|report| !report.health.fails("sql-access"));
         is_corrupt(candidate) && (serves_wal || view.state.settings.mode == Mode::Async)
     };
     assessment.candidates.sort_by(|left, right| {
@@ -168,9 +169,12 @@ fn judge(
 ) -> Result<Candidate, String> {
     let ledger = &view.state.ledger;
     let (best_position, best_timeline) = best.ok_or("is not on a known timeline")?;
-    let position = ledger
-        .position(seal.timeline, seal.end)
-        .ok_or_else(|| format!("is on timeline {}, which is not in the cluster's history", seal.timeline))?;
+    let position = ledger.position(seal.timeline, seal.end).ok_or_else(|| {
+        format!(
+            "is on timeline {}, which is not in the cluster's history",
+            seal.timeline
+        )
+    })?;
     if !view.state.members.contains_key(&seal.member) {
         return Err("is not a cluster member".to_owned());
     }
@@ -189,7 +193,11 @@ fn judge(
     }
     match ledger.relation(seal.timeline, seal.end, best_timeline) {
         Relation::OnLine => {}
-        Relation::Diverged { fork } => return Err(format!("has diverged from the most advanced member at {fork}")),
+        Relation::Diverged { fork } => {
+            return Err(format!(
+                "has diverged from the most advanced member at {fork}"
+            ));
+        }
         Relation::Unknown => return Err("is on an unknown timeline".to_owned()),
     }
     let lag = known_lag(view, seal, best_position);
@@ -198,7 +206,9 @@ fn judge(
     // acknowledged commit and the candidate catches up from it.
     let is_restored = view.state.awaited_copy().is_some();
     if view.state.settings.mode == Mode::Async && lag > limit && !is_restored {
-        return Err(format!("is {lag} bytes behind; maximum_lag_on_failover is {limit} bytes"));
+        return Err(format!(
+            "is {lag} bytes behind; maximum_lag_on_failover is {limit} bytes"
+        ));
     }
     let was_primary = view
         .state

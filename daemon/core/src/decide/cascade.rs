@@ -28,7 +28,9 @@ pub fn source(view: &MemberView, reign: &Reign) -> MemberName {
         view.spent_source != Some(named) && leads_to_primary(view, reign, named) == Some(true)
     };
     let named = cascade::named(view.state, view.me);
-    named.filter(is_usable).unwrap_or_else(|| reign.holder.clone())
+    named
+        .filter(is_usable)
+        .unwrap_or_else(|| reign.holder.clone())
 }
 
 /// Whether the replication chain from `from` ends at the primary, according to the latest reports.
@@ -43,10 +45,15 @@ fn leads_to_primary(view: &MemberView, reign: &Reign, from: &MemberName) -> Opti
         let PostgresStatus::Standby(standby) = &seen.report.postgres else {
             return None;
         };
-        let receiver = standby.receiver.as_ref().filter(|receiver| receiver.is_streaming);
+        let receiver = standby
+            .receiver
+            .as_ref()
+            .filter(|receiver| receiver.is_streaming);
         let follows = standby.follows.as_ref();
         let follows = follows.filter(|_| receiver.is_some() || standby.lives_on_archive);
-        hop = &follows.filter(|upstream| upstream.epoch == reign.epoch)?.member;
+        hop = &follows
+            .filter(|upstream| upstream.epoch == reign.epoch)?
+            .member;
     }
     Some(false)
 }
@@ -55,11 +62,15 @@ fn leads_to_primary(view: &MemberView, reign: &Reign, from: &MemberName) -> Opti
 /// check is needed in between.
 pub fn change(view: &MemberView, reign: &Reign, standby: &Standby) -> Option<MemberVerdict> {
     let current = &standby.follows.as_ref()?.member;
-    let is_streaming = standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming);
+    let is_streaming = standby
+        .receiver
+        .as_ref()
+        .is_some_and(|receiver| receiver.is_streaming);
     let wanted = source(view, reign);
     if *current == wanted {
         let unattached_for = standby.unattached_for_ms.map(Duration::from_millis);
-        let has_timed_out = *current != reign.holder && unattached_for.is_some_and(|elapsed| elapsed >= PATIENCE);
+        let has_timed_out =
+            *current != reign.holder && unattached_for.is_some_and(|elapsed| elapsed >= PATIENCE);
         let leave = || attach(&reign.holder, reign, Reason::LeavesSource(current.clone()));
         return has_timed_out.then(leave);
     }

@@ -195,7 +195,12 @@ struct Told<'a> {
 
 impl Told<'_> {
     /// `None` if the standby acknowledges commits.
-    fn why_not(&self, name: &MemberName, standby: &StandbyFacts, is_reachable: bool) -> Option<String> {
+    fn why_not(
+        &self,
+        name: &MemberName,
+        standby: &StandbyFacts,
+        is_reachable: bool,
+    ) -> Option<String> {
         let Some(rule) = self.in_force else {
             return Some("there is no primary".to_owned());
         };
@@ -215,12 +220,20 @@ impl Told<'_> {
         if let Some(cause) = &standby.cannot_confirm {
             return Some(cause.clone());
         }
-        let unreachable_suffix = if is_reachable { "" } else { " and is unreachable" };
+        let unreachable_suffix = if is_reachable {
+            ""
+        } else {
+            " and is unreachable"
+        };
         if !self.is_told {
-            return Some(format!("has no replication status from the primary{unreachable_suffix}"));
+            return Some(format!(
+                "has no replication status from the primary{unreachable_suffix}"
+            ));
         }
         if !standby.is_connected {
-            return Some(format!("is not connected to the primary{unreachable_suffix}"));
+            return Some(format!(
+                "is not connected to the primary{unreachable_suffix}"
+            ));
         }
         match standby.late_for {
             Some(late) if !is_named || late >= GRAY_AFTER => {

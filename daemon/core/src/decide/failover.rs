@@ -80,13 +80,17 @@ pub fn succession(view: &ClusterView) -> Verdict {
     }
     let mut assessment = assess(view);
     if is_paused {
-        assessment.candidates.retain(|candidate| candidate.was_primary);
+        assessment
+            .candidates
+            .retain(|candidate| candidate.was_primary);
         if assessment.candidates.is_empty() {
             return Verdict::Wait(Reason::Paused);
         }
     }
     let forced = forced_target(view);
-    if let Some(waiting) = must_wait_for_seals(view, &assessment, forced.as_ref().map(|request| request.to)) {
+    if let Some(waiting) =
+        must_wait_for_seals(view, &assessment, forced.as_ref().map(|request| request.to))
+    {
         return Verdict::Wait(waiting);
     }
     if let Some(asked) = &forced
@@ -106,7 +110,9 @@ pub fn succession(view: &ClusterView) -> Verdict {
             let loss = expected_loss(view, &assessment, &chosen);
             grant_when_lease_allows(view, chosen, &assessment, loss)
         }
-        None if !assessment.unsealed.is_empty() => Verdict::Wait(Reason::Sealing(assessment.unsealed)),
+        None if !assessment.unsealed.is_empty() => {
+            Verdict::Wait(Reason::Sealing(assessment.unsealed))
+        }
         None => Verdict::Wait(Reason::NoCandidate(assessment.refused)),
     }
 }
@@ -193,8 +199,7 @@ fn was_ended_by_request(view: &ClusterView) -> bool {
         .reign
         .as_ref()
         .and_then(|reign| reign.ended_because.as_deref());
-    is_promoted_cluster
-        || cause.is_some_and(|cause| RequestKind::MOVING_VERBS.contains(&cause))
+    is_promoted_cluster || cause.is_some_and(|cause| RequestKind::MOVING_VERBS.contains(&cause))
 }
 
 /// A forced failover in progress, for which the operator has accepted data loss.
@@ -280,7 +285,9 @@ fn must_wait_for_seals(
                 .any(|candidate| candidate.seal.member == wanted)
         })
     });
-    if is_caught_up && (has_confirmers(view, assessment) || view.ended_age >= PATIENCE_FOR_CONFIRMERS) {
+    if is_caught_up
+        && (has_confirmers(view, assessment) || view.ended_age >= PATIENCE_FOR_CONFIRMERS)
+    {
         return None;
     }
     let mut timeout = view.state.settings.seal_patience();
@@ -298,7 +305,10 @@ fn must_wait_for_seals(
 /// unreachable.
 fn fetching(view: &ClusterView, assessment: &Assessment) -> Option<Reason> {
     let wanted = view.state.fast_forward.as_ref()?;
-    let is_sealed = assessment.sealed.iter().any(|seal| seal.member == wanted.member);
+    let is_sealed = assessment
+        .sealed
+        .iter()
+        .any(|seal| seal.member == wanted.member);
     let is_in_progress = wanted.target == view.state.epoch().next()
         && !is_sealed
         && view.fresh(&wanted.member)?.incarnation == Some(wanted.incarnation);
@@ -318,7 +328,10 @@ fn has_confirmers(view: &ClusterView, assessment: &Assessment) -> bool {
             && view.state.sync_priority(name) > 0
             && report.is_some_and(|report| matches!(report.postgres, PostgresStatus::Standby(_)))
     };
-    let sealed = assessment.sealed.iter().filter(|seal| is_standby(&seal.member));
+    let sealed = assessment
+        .sealed
+        .iter()
+        .filter(|seal| is_standby(&seal.member));
     sealed.count() >= wanted || !assessment.unsealed.iter().any(is_standby)
 }
 
@@ -341,7 +354,8 @@ fn prefer(view: &ClusterView, assessment: &mut Assessment, wanted: Option<&Membe
         seal.is_running && view.state.ledger.position(seal.timeline, seal.end) == Some(best)
     };
     // There is no fast-forward in `async` mode.
-    let can_fetch = view.state.settings.mode != Mode::Async && assessment.sealed.iter().any(has_best);
+    let can_fetch =
+        view.state.settings.mode != Mode::Async && assessment.sealed.iter().any(has_best);
     let is_acceptable = |position: Position| {
         let is_near = position.epoch == best.epoch
             && best.end.0.saturating_sub(position.end.0) <= requests::SWITCHOVER_LAG;
@@ -363,7 +377,10 @@ fn force(
     assessment: &Assessment,
     request: &Forced<'_>,
 ) -> Option<(Candidate, String)> {
-    let seal = assessment.sealed.iter().find(|seal| seal.member == *request.to)?;
+    let seal = assessment
+        .sealed
+        .iter()
+        .find(|seal| seal.member == *request.to)?;
     let position = view.state.ledger.position(seal.timeline, seal.end)?;
     let best = assessment.best?;
     let missing = match view.state.settings.mode {
@@ -406,7 +423,11 @@ const LOOKED_BEFORE: Duration = Duration::from_millis(500);
 /// Describes the possible data loss of a failover in `async` mode: the WAL that the candidate is
 /// known to lack, and the period in which the old primary may have acknowledged unreplicated
 /// commits. `None` if the candidate has reached the old primary's end of WAL.
-fn expected_loss(view: &ClusterView, assessment: &Assessment, chosen: &Candidate) -> Option<String> {
+fn expected_loss(
+    view: &ClusterView,
+    assessment: &Assessment,
+    chosen: &Candidate,
+) -> Option<String> {
     let reign = view.state.own_reign();
     let reign = reign.filter(|_| view.state.settings.mode == Mode::Async)?;
     let has = |end: Option<Position>| end.is_some_and(|end| chosen.position >= end);
@@ -523,7 +544,12 @@ fn timelines_of(report: &MemberReport) -> impl Iterator<Item = TimelineId> {
 /// candidate's. If there are too few, commits block until others join or replication degrades.
 /// During a restore, members with pre-restore data are left out even if their WAL matches, because
 /// they keep that data untouched until the new primary is activated.
-fn first_rule(view: &ClusterView, epoch: Epoch, chosen: &SealReport, assessment: &Assessment) -> Rule {
+fn first_rule(
+    view: &ClusterView,
+    epoch: Epoch,
+    chosen: &SealReport,
+    assessment: &Assessment,
+) -> Rule {
     let state = view.state;
     let k = state.settings.wanted_k();
     let start = (chosen.timeline, chosen.end);

@@ -143,9 +143,14 @@ fn without(
         .candidates
         .retain(|candidate| skip(&candidate.seal).is_none());
     for seal in &all.sealed {
-        let is_listed = assessment.refused.iter().any(|(name, _)| *name == seal.member);
+        let is_listed = assessment
+            .refused
+            .iter()
+            .any(|(name, _)| *name == seal.member);
         if let Some(cause) = skip(seal).filter(|_| !is_listed) {
-            assessment.refused.push((seal.member.clone(), cause.to_owned()));
+            assessment
+                .refused
+                .push((seal.member.clone(), cause.to_owned()));
         }
     }
     (!assessment.candidates.is_empty()).then_some(assessment)

@@ -85,7 +85,10 @@ fn together(view: &ClusterView, reachable: &[&MemberReport]) -> i64 {
 
 /// How many more reachable standbys could seal than `rule` needs; negative if there are too few.
 pub(super) fn spare_seals(rule: &Rule, reachable: &[&MemberReport]) -> i64 {
-    let in_both = reachable.iter().filter(|report| is_named(rule, report)).count();
+    let in_both = reachable
+        .iter()
+        .filter(|report| is_named(rule, report))
+        .count();
     // Blocking a quorum of k out of n takes n - k + 1 seals.
     signed(in_both) + i64::from(rule.k) - 1 - signed(rule.set.len())
 }
@@ -165,13 +168,11 @@ impl Survivable {
                  every acknowledged commit"
                     .to_owned()
             }
-            (Some(0), _) => "no data loss if only the primary fails"
-                .to_owned(),
-            (Some(1), _) => "no data loss if the primary and 1 standby fail together"
-                .to_owned(),
-            (Some(more), _) => format!(
-                "no data loss if the primary and {more} standbys fail together"
-            ),
+            (Some(0), _) => "no data loss if only the primary fails".to_owned(),
+            (Some(1), _) => "no data loss if the primary and 1 standby fail together".to_owned(),
+            (Some(more), _) => {
+                format!("no data loss if the primary and {more} standbys fail together")
+            }
         };
         [
             first + votes(self.votes_limit_standbys),
@@ -219,7 +220,12 @@ pub fn blocked(view: &ClusterView) -> Option<Blocked> {
         .collect();
     let missing = rule::missing(state, &sealed);
     // A reachable member that has not sealed yet will do so shortly and does not count as missing.
-    if missing.is_empty() || assessment.unsealed.iter().any(|name| missing.contains(name)) {
+    if missing.is_empty()
+        || assessment
+            .unsealed
+            .iter()
+            .any(|name| missing.contains(name))
+    {
         return None;
     }
     let (to, at_risk) = at_risk(view, &assessment, &missing);
@@ -242,7 +248,10 @@ fn at_risk(
     let names: Vec<&str> = missing.iter().map(MemberName::as_str).collect();
     let names = names.join(", ");
     let ledger = &view.state.ledger;
-    let candidate = assessment.candidates.first().map(|candidate| &candidate.seal);
+    let candidate = assessment
+        .candidates
+        .first()
+        .map(|candidate| &candidate.seal);
     let best = || {
         let known = assessment.sealed.iter();
         known.max_by_key(|seal| ledger.position(seal.timeline, seal.end))

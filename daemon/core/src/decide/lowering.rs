@@ -63,8 +63,8 @@ pub fn stops(view: &ClusterView, request: &Request) -> bool {
     // The report may be stale: another rule detects an unreachable primary.
     let will_stop = view.reports.get(&reign.holder).is_none_or(|seen| {
         let mut pending = seen.report.pending_restart().iter();
-        let lowers =
-            pending.any(|parameter| parameter.is_held) || seen.report.postgres == PostgresStatus::Stopping;
+        let lowers = pending.any(|parameter| parameter.is_held)
+            || seen.report.postgres == PostgresStatus::Stopping;
         seen.report.health.feature_version >= Some(CLEAN_RESTART)
             || lowers && view.state.never_promoted(&reign.holder).is_none()
     });

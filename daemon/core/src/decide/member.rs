@@ -356,7 +356,8 @@ fn must_stop(view: &MemberView) -> Option<MemberVerdict> {
     if !view.holder.may_serve(reign.epoch, view.now, &view.times) {
         return fence("the lease has run out", Reason::LeaseLost(reign.epoch));
     }
-    cannot_write(view).and_then(|failure| fence(&failure.why(), Reason::CannotWrite(failure.details())))
+    cannot_write(view)
+        .and_then(|failure| fence(&failure.why(), Reason::CannotWrite(failure.details())))
 }
 
 /// The data directory holds a foreign database, which is replaced only on request.
@@ -481,7 +482,9 @@ fn hold(view: &MemberView, reign: &Reign) -> MemberVerdict {
         }
         PostgresStatus::Stopped(_) | PostgresStatus::Stopping => {
             // A server that the daemon stopped has not crashed.
-            let gave_up = view.gave_up.filter(|(stopped_epoch, _)| *stopped_epoch == epoch);
+            let gave_up = view
+                .gave_up
+                .filter(|(stopped_epoch, _)| *stopped_epoch == epoch);
             let is_clean =
                 matches!(view.postgres, PostgresStatus::Stopped(stopped) if stopped.clean);
             let why = match (gave_up, &view.state.settings.standby_cluster) {
@@ -550,7 +553,9 @@ fn serve(view: &MemberView, reign: &Reign, primary: &Primary) -> MemberVerdict {
             return act(Action::Prepare { epoch }, Reason::Preparing(epoch));
         }
         let Some(fork) = primary.fork else {
-            return idle(Reason::CannotTell("the start of the timeline is unknown".to_owned()));
+            return idle(Reason::CannotTell(
+                "the start of the timeline is unknown".to_owned(),
+            ));
         };
         let promoted = Command::Promoted {
             epoch,

@@ -24,7 +24,9 @@ pub fn tell(view: &ClusterView) -> Verdict {
         members: blockage.missing.into_iter().map(|(name, _)| name).collect(),
     };
     let before = view.state.missing_told.as_ref();
-    if before.is_some_and(|previous| previous.epoch == record.epoch && previous.members.is_superset(&record.members)) {
+    if before.is_some_and(|previous| {
+        previous.epoch == record.epoch && previous.members.is_superset(&record.members)
+    }) {
         return Verdict::Pass;
     }
     let names = record.members.iter().cloned().collect();

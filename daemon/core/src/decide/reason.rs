@@ -294,10 +294,7 @@ pub const ALL: &[(&str, &str)] = &[
         "Bootstrap is blocked because several members have an existing data directory. Keep \
          one and move the others away.",
     ),
-    (
-        "initializing",
-        "A member is bootstrapping the cluster.",
-    ),
+    ("initializing", "A member is bootstrapping the cluster."),
     (
         "first-data-exists",
         "Bootstrap is complete; recording the database system identifier.",
@@ -398,15 +395,15 @@ pub const ALL: &[(&str, &str)] = &[
         "Failover is not possible: no member can be promoted. `clusterctl failover` forces \
          one and records the possible data loss.",
     ),
-    (
-        "chosen",
-        "Promoting the best candidate to primary.",
-    ),
+    ("chosen", "Promoting the best candidate to primary."),
     (
         "restart-in-place",
         "Promoting the former primary again, because it is the best candidate.",
     ),
-    ("first-primary", "Promoting the first primary of a new cluster."),
+    (
+        "first-primary",
+        "Promoting the first primary of a new cluster.",
+    ),
     (
         "waiting-for-promotion",
         "Waiting for the new primary to leave recovery.",
@@ -425,10 +422,7 @@ pub const ALL: &[(&str, &str)] = &[
         "Removing synchronous standbys that do not acknowledge commits or are no longer \
          eligible.",
     ),
-    (
-        "standby-swapped",
-        "Replacing synchronous standbys.",
-    ),
+    ("standby-swapped", "Replacing synchronous standbys."),
     (
         "confirmations-change",
         "Changing the number of standbys that must acknowledge each commit.",
@@ -486,10 +480,7 @@ pub const ALL: &[(&str, &str)] = &[
          same member.",
     ),
     ("request-done", "The requested operation completed."),
-    (
-        "request-failed",
-        "The requested operation failed.",
-    ),
+    ("request-failed", "The requested operation failed."),
     (
         "schedule-due",
         "Starting a scheduled operation, with the same checks as a manual request.",
@@ -525,7 +516,10 @@ pub const ALL: &[(&str, &str)] = &[
         "Moving Raft leadership off the primary's host, so that a failover does not have to \
          wait for an election.",
     ),
-    ("witness", "This member is a witness: it votes but runs no PostgreSQL."),
+    (
+        "witness",
+        "This member is a witness: it votes but runs no PostgreSQL.",
+    ),
     ("not-formed", "The Raft group has not formed yet."),
     (
         "not-current",
@@ -566,8 +560,14 @@ pub const ALL: &[(&str, &str)] = &[
         "rewind-needs-consent",
         "This standby has WAL that the primary sent and later lost. It may contain acknowledged commits, so it is not rewound automatically.",
     ),
-    ("make-first-data", "Running initdb to bootstrap the cluster."),
-    ("adopt-data", "Bootstrapping the cluster from the existing data directory."),
+    (
+        "make-first-data",
+        "Running initdb to bootstrap the cluster.",
+    ),
+    (
+        "adopt-data",
+        "Bootstrapping the cluster from the existing data directory.",
+    ),
     (
         "primary-without-grant",
         "Stopping PostgreSQL: it is running as a primary, but the cluster has not granted it \
@@ -598,7 +598,10 @@ pub const ALL: &[(&str, &str)] = &[
         "stop-receiving",
         "Stopping the WAL receiver to determine the final end of WAL.",
     ),
-    ("reading-wal", "Waiting for recovery to replay the local WAL."),
+    (
+        "reading-wal",
+        "Waiting for recovery to replay the local WAL.",
+    ),
     (
         "read-end-of-wal",
         "Reading the end of WAL from pg_wal, because PostgreSQL is stopped or replay is \
@@ -609,8 +612,14 @@ pub const ALL: &[(&str, &str)] = &[
         "Lifting the replay pause or apply delay, because this standby's remaining WAL is \
          needed now.",
     ),
-    ("sealed", "Replication is stopped and the end of WAL is reported (sealed); waiting for a new primary."),
-    ("nothing-to-seal", "This member cannot take part in choosing a primary: it has no usable data directory."),
+    (
+        "sealed",
+        "Replication is stopped and the end of WAL is reported (sealed); waiting for a new primary.",
+    ),
+    (
+        "nothing-to-seal",
+        "This member cannot take part in choosing a primary: it has no usable data directory.",
+    ),
     (
         "start-sealed",
         "Starting PostgreSQL in recovery, without a replication source.",
@@ -620,17 +629,20 @@ pub const ALL: &[(&str, &str)] = &[
         "Chosen as primary; waiting for the Raft leader to confirm the lease before promoting.",
     ),
     ("promote", "Promoting PostgreSQL."),
-    ("preparing", "Setting up roles and replication slots after promotion."),
     (
-        "tell-promoted",
-        "Recording the start of the new timeline.",
+        "preparing",
+        "Setting up roles and replication slots after promotion.",
     ),
+    ("tell-promoted", "Recording the start of the new timeline."),
     (
         "restore-signal",
         "Recreating `standby.signal` under the running primary, so that any later start is \
          read-only.",
     ),
-    ("open-gate", "Allowing client connections to the new primary."),
+    (
+        "open-gate",
+        "Allowing client connections to the new primary.",
+    ),
     (
         "waiting-for-activation",
         "Waiting for the new primary to be activated, which allows client connections.",
@@ -658,8 +670,14 @@ pub const ALL: &[(&str, &str)] = &[
         "undrain",
         "The switchover was cancelled; allowing client connections again.",
     ),
-    ("follow", "Configuring the standby to stream from its upstream server."),
-    ("following", "This standby is following its upstream server."),
+    (
+        "follow",
+        "Configuring the standby to stream from its upstream server.",
+    ),
+    (
+        "following",
+        "This standby is following its upstream server.",
+    ),
     (
         "stale-truth",
         "Waiting for the local cluster state to catch up with a newer epoch that this member \
@@ -670,7 +688,10 @@ pub const ALL: &[(&str, &str)] = &[
         "Stopping PostgreSQL for a rewind: its WAL has diverged from the primary's history.",
     ),
     ("rewind", "Running pg_rewind to remove the diverged WAL."),
-    ("clone", "Cloning a new data directory; an existing one is kept until the clone is complete."),
+    (
+        "clone",
+        "Cloning a new data directory; an existing one is kept until the clone is complete.",
+    ),
     (
         "clone-in-place",
         "Removing the old data directory before cloning: there is not enough disk space for \
@@ -920,7 +941,9 @@ impl Reason {
             Reason::FastForward(member, from) => format!("{member} from {from}"),
             Reason::PrimarySilent(age) => format!("for {} ms", age.as_millis()),
             Reason::Flapping(count) => format!("{count} failovers"),
-            Reason::RolledBack(end, reached) => format!("WAL ends at {end} but had reached {reached}"),
+            Reason::RolledBack(end, reached) => {
+                format!("WAL ends at {end} but had reached {reached}")
+            }
             Reason::PromotionStalled(member) => member.to_string(),
             Reason::RewindNeedsConsent(member, fork) => format!("{member} lost WAL after {fork}"),
             Reason::LeaseRunning(left) | Reason::BackingOff(left) => {
@@ -1051,8 +1074,12 @@ mod tests {
         assert_eq!(codes.len(), listed);
         // Read the codes from the source of `code`, to avoid constructing every variant.
         let source = include_str!("reason.rs");
-        let begin = source.find("pub fn code").expect("the function is defined in this file");
-        let end = source.find("pub fn meaning").expect("the function is defined in this file");
+        let begin = source
+            .find("pub fn code")
+            .expect("the function is defined in this file");
+        let end = source
+            .find("pub fn meaning")
+            .expect("the function is defined in this file");
         let written = source[begin..end].split("=> \"").skip(1);
         let mut written: Vec<&str> = written.filter_map(|rest| rest.split('"').next()).collect();
         written.sort_unstable();

@@ -126,7 +126,10 @@ fn confirms(view: &MemberView, reign: &Reign) -> bool {
     };
     let follows = standby.follows.as_ref();
     follows.is_some_and(|upstream| upstream.epoch == reign.epoch)
-        && standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming)
+        && standby
+            .receiver
+            .as_ref()
+            .is_some_and(|receiver| receiver.is_streaming)
 }
 
 fn has_server(view: &MemberView) -> bool {
@@ -264,7 +267,10 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
     if let Some(verdict) = changed.or_else(|| cascade::change(view, reign, standby)) {
         return verdict;
     }
-    let upstream = standby.follows.as_ref().map(|follows| follows.member.clone());
+    let upstream = standby
+        .follows
+        .as_ref()
+        .map(|follows| follows.member.clone());
     let upstream = upstream.unwrap_or_else(|| reign.holder.clone());
     let follows = || idle(Reason::Following(upstream.clone(), reign.epoch));
     let tries_for = standby.unattached_for_ms.map(Duration::from_millis);
@@ -275,9 +281,7 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
             // Continue from the remote cluster's archive. Histories are compared as soon as the
             // upstream responds.
             (true, Some(_)) => {
-                let reason = Reason::AsksArchive(format!(
-                    "{upstream} is sending no WAL"
-                ));
+                let reason = Reason::AsksArchive(format!("{upstream} is sending no WAL"));
                 attach(upstream, reign, WalFrom::Both, reason)
             }
             // Detach, so that its history is compared with the upstream's before it attaches again.
@@ -287,7 +291,10 @@ fn following(view: &MemberView, reign: &Reign, standby: &Standby) -> MemberVerdi
             ),
         };
     }
-    let is_streaming = standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming);
+    let is_streaming = standby
+        .receiver
+        .as_ref()
+        .is_some_and(|receiver| receiver.is_streaming);
     let archive = standby.archive_silent_for_ms.map(Duration::from_millis);
     if is_streaming && archive.is_some() {
         // Clear `restore_command`, which could hang the next time the WAL receiver exits.
@@ -368,7 +375,11 @@ fn stopped_server(view: &MemberView, reign: &Reign, stopped: &Stopped) -> Member
         .min_recovery_timeline
         .unwrap_or(stopped.checkpoint_timeline);
     if view.state.settings.standby_cluster.is_some() {
-        return clone(view, reign, "its WAL has diverged from the remote cluster's history");
+        return clone(
+            view,
+            reign,
+            "its WAL has diverged from the remote cluster's history",
+        );
     }
     match relation(view, timeline, stopped.min_recovery_end, reign) {
         // The control file lags behind the diverged WAL records. `pg_rewind` would do nothing, and

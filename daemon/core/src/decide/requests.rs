@@ -300,7 +300,9 @@ fn moving(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
             }
         };
     }
-    let why = view.fresh(to).and_then(|report| report.not_promotable.first());
+    let why = view
+        .fresh(to)
+        .and_then(|report| report.not_promotable.first());
     let why = why.map_or(String::new(), |why| format!(", which {why}"));
     fail(
         request,
@@ -330,7 +332,10 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
         }
         Step::Moving { to } => {
             if view.state.granted().is_none() && is_overdue(view, request) {
-                return fail(request, format!("{to} did not report its end of WAL in time"));
+                return fail(
+                    request,
+                    format!("{to} did not report its end of WAL in time"),
+                );
             }
             moving(view, request, to)
         }
@@ -403,7 +408,10 @@ pub fn members(view: &ClusterView) -> Verdict {
             return fail(request, why);
         }
         if report.done_request.as_ref() == Some(&request.id) {
-            return done(request, format!("{} of {member} completed", request.kind.verb()));
+            return done(
+                request,
+                format!("{} of {member} completed", request.kind.verb()),
+            );
         }
     }
     Verdict::Pass

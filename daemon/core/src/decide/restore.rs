@@ -28,7 +28,12 @@ pub const RETURN_LIMIT: Duration = Duration::from_secs(60);
 /// Leader rule: revokes the epoch and starts a new generation once the restored copy is ready, or
 /// when the restore is undone.
 pub fn turn(view: &ClusterView) -> Verdict {
-    let Some(restore) = view.state.restore.as_ref().filter(|restore| restore.is_open()) else {
+    let Some(restore) = view
+        .state
+        .restore
+        .as_ref()
+        .filter(|restore| restore.is_open())
+    else {
         return Verdict::Pass;
     };
     if restore.stage == RestoreStage::Copying {
@@ -77,7 +82,8 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
     let target = view.state.epoch().next();
     if let Some((member, incarnation)) = view.state.awaited_copy() {
         let seal = view.fresh(member).and_then(|report| report.seal.as_ref());
-        let is_sealed = seal.is_some_and(|seal| seal.target == target && seal.incarnation == *incarnation);
+        let is_sealed =
+            seal.is_some_and(|seal| seal.target == target && seal.incarnation == *incarnation);
         return (!is_sealed).then(|| Reason::RestoreWaits(vec![member.clone()]));
     }
     let restore = view.state.restore.as_ref()?;
@@ -169,7 +175,9 @@ fn take_copy(view: &MemberView, restore: &Restore) -> Option<MemberVerdict> {
     }
     let moved_aside = view.durable.aside.as_ref();
     if moved_aside.is_some_and(|aside| aside.restore == restore.id) {
-        let take = Action::TakeRestored { incarnation: *incarnation };
+        let take = Action::TakeRestored {
+            incarnation: *incarnation,
+        };
         return Some(act(take, Reason::TakeRestored));
     }
     Some(set_aside(view, restore))

@@ -46,7 +46,10 @@ pub fn restart_pending(view: &ClusterView) -> Verdict {
 fn roll(view: &ClusterView, request: &Request) -> Verdict {
     // Check this before the parameters are reverted, which removes the evidence of the failure.
     for (name, _) in view.state.databases() {
-        if let Some(refusal) = view.fresh(name).and_then(|report| report.health.refusal.as_ref()) {
+        if let Some(refusal) = view
+            .fresh(name)
+            .and_then(|report| report.health.refusal.as_ref())
+        {
             return fail(request, format!("{name} could not start with {refusal}"));
         }
     }
@@ -56,7 +59,10 @@ fn roll(view: &ClusterView, request: &Request) -> Verdict {
     }
     for step_request in &asked {
         if let Step::Ended(RequestOutcome::Failed { why }) = &step_request.step {
-            return fail(request, format!("{} failed: {why}", step_request.kind.verb()));
+            return fail(
+                request,
+                format!("{} failed: {why}", step_request.kind.verb()),
+            );
         }
     }
     let next = match next(view, &asked) {
@@ -74,7 +80,11 @@ fn roll(view: &ClusterView, request: &Request) -> Verdict {
     };
     let (member, kind, parameters) = match next {
         Next::Restart(member) => (member.clone(), RequestKind::Restart { member }, None),
-        Next::Lower(member, parameters) => (member.clone(), RequestKind::Restart { member }, Some(parameters)),
+        Next::Lower(member, parameters) => (
+            member.clone(),
+            RequestKind::Restart { member },
+            Some(parameters),
+        ),
         Next::SwitchOver { from, to } => (from, RequestKind::Switchover { to: Some(to) }, None),
         Next::Nobody => return Verdict::Pass,
     };
@@ -154,18 +164,26 @@ fn next(view: &ClusterView, asked: &[&Request]) -> Result<Next, Unfit> {
     }
     let holder = &reign.holder;
     let own = pending_changes.remove(holder).unwrap_or_default();
-    let held: Vec<&PendingRestart> = own.iter().copied().filter(|parameter| parameter.is_held).collect();
+    let held: Vec<&PendingRestart> = own
+        .iter()
+        .copied()
+        .filter(|parameter| parameter.is_held)
+        .collect();
     let stays = view.state.never_promoted(holder).is_none();
     if stays && !held.is_empty() {
         // A standby cannot replay with a lower value than the primary's, so increases reach the
         // standbys first.
-        if let Some(next) = next_standby(view, reign, asked, &pending_changes, PendingRestart::raises)? {
+        if let Some(next) =
+            next_standby(view, reign, asked, &pending_changes, PendingRestart::raises)?
+        {
             return Ok(next);
         }
         only_once(asked, holder, &own)?;
         return Ok(Next::Lower(holder.clone(), list(&held)));
     }
-    if let Some(next) = next_standby(view, reign, asked, &pending_changes, |parameter| !parameter.is_held)? {
+    if let Some(next) = next_standby(view, reign, asked, &pending_changes, |parameter| {
+        !parameter.is_held
+    })? {
         return Ok(next);
     }
     all_recorded(view, reign, &pending_changes)?;
@@ -199,7 +217,11 @@ fn next_standby(
     matches: impl Fn(&PendingRestart) -> bool,
 ) -> Result<Option<Next>, Unfit> {
     for (name, parameters) in pending_changes {
-        let parameters: Vec<_> = parameters.iter().copied().filter(|parameter| matches(parameter)).collect();
+        let parameters: Vec<_> = parameters
+            .iter()
+            .copied()
+            .filter(|parameter| matches(parameter))
+            .collect();
         if !parameters.is_empty() {
             only_once(since_lowered(asked, &reign.holder), name, &parameters)?;
             can_be_spared(view, reign, name)?;
@@ -213,7 +235,10 @@ fn next_standby(
 /// with them, and it may already have been restarted for other changes.
 fn since_lowered<'a, 'b>(asked: &'a [&'b Request], holder: &MemberName) -> &'a [&'b Request] {
     let restarts_primary = |request: &&Request| was_restarted(&[*request], holder);
-    let from = asked.iter().rposition(restarts_primary).map_or(0, |index| index + 1);
+    let from = asked
+        .iter()
+        .rposition(restarts_primary)
+        .map_or(0, |index| index + 1);
     &asked[from..]
 }
 
@@ -228,7 +253,9 @@ fn all_recorded(view: &ClusterView, reign: &Reign, pending_changes: &Waits) -> R
             let has = known.and_then(|known| known.runs_with.get(&parameter.name));
             let wanted: Option<u32> = parameter.to.parse().ok();
             if wanted >= has.copied() {
-                return Err(Unfit::Yet(format!("{name} has not replayed the change {parameter} yet")));
+                return Err(Unfit::Yet(format!(
+                    "{name} has not replayed the change {parameter} yet"
+                )));
             }
         }
     }
@@ -248,12 +275,17 @@ fn pending<'a>(
     name: &MemberName,
 ) -> Result<Vec<&'a PendingRestart>, Unfit> {
     let not_ready = |problem: &str| Unfit::Yet(format!("{name} {problem}"));
-    let report = view.fresh(name).ok_or_else(|| not_ready("is unreachable"))?;
+    let report = view
+        .fresh(name)
+        .ok_or_else(|| not_ready("is unreachable"))?;
     let started_unix_ms = match &report.postgres {
         PostgresStatus::Primary(primary) if *name == reign.holder => primary.started_unix_ms,
         PostgresStatus::Standby(standby) if *name != reign.holder => {
             let follows = standby.follows.as_ref();
-            let streams = standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming);
+            let streams = standby
+                .receiver
+                .as_ref()
+                .is_some_and(|receiver| receiver.is_streaming);
             if !streams || follows.is_none_or(|upstream| upstream.epoch != reign.epoch) {
                 return Err(not_ready("is not streaming from the primary"));
             }
@@ -309,7 +341,11 @@ fn can_be_spared(view: &ClusterView, reign: &Reign, name: &MemberName) -> Result
 }
 
 /// Fails if the member was already restarted and still has these pending changes.
-fn only_once(asked: &[&Request], name: &MemberName, parameters: &[&PendingRestart]) -> Result<(), Unfit> {
+fn only_once(
+    asked: &[&Request],
+    name: &MemberName,
+    parameters: &[&PendingRestart],
+) -> Result<(), Unfit> {
     if !was_restarted(asked, name) {
         return Ok(());
     }
@@ -339,14 +375,20 @@ pub fn take_back(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     }
     for (name, _) in view.state.databases() {
-        let Some(refusal) = view.fresh(name).and_then(|report| report.health.refusal.as_ref()) else {
+        let Some(refusal) = view
+            .fresh(name)
+            .and_then(|report| report.health.refusal.as_ref())
+        else {
             continue;
         };
         let change = taken_back(&view.state.settings, name, refusal);
         if change.applied_to(&view.state.settings) == view.state.settings {
             continue;
         }
-        let message = format!("{name} could not start with the new parameters: {}", refusal.why);
+        let message = format!(
+            "{name} could not start with the new parameters: {}",
+            refusal.why
+        );
         return propose(
             Command::ChangeSettings {
                 change: Box::new(change),
@@ -364,7 +406,9 @@ fn taken_back(settings: &Settings, name: &MemberName, refusal: &Refusal) -> Sett
     let back = |set: &BTreeMap<String, String>| -> ParameterChange {
         let refused = refusal.parameters.iter();
         refused
-            .filter(|parameter| parameter.wanted.is_some() && set.get(&parameter.name) == parameter.wanted.as_ref())
+            .filter(|parameter| {
+                parameter.wanted.is_some() && set.get(&parameter.name) == parameter.wanted.as_ref()
+            })
             .map(|parameter: &RefusedParameter| (parameter.name.clone(), parameter.kept.clone()))
             .collect()
     };
@@ -376,9 +420,17 @@ fn taken_back(settings: &Settings, name: &MemberName, refusal: &Refusal) -> Sett
     };
     let rows: BTreeMap<String, String> = access::rows(&settings.access).into_iter().collect();
     let lines = refusal.parameters.iter();
-    let lines = lines.filter(|parameter| parameter.wanted.is_some() && rows.get(&parameter.name) == parameter.wanted.as_ref());
+    let lines = lines.filter(|parameter| {
+        parameter.wanted.is_some() && rows.get(&parameter.name) == parameter.wanted.as_ref()
+    });
     change.access = lines
-        .filter_map(|parameter| AccessChange::read(&parameter.name, parameter.kept.as_deref().unwrap_or_default())?.ok())
+        .filter_map(|parameter| {
+            AccessChange::read(
+                &parameter.name,
+                parameter.kept.as_deref().unwrap_or_default(),
+            )?
+            .ok()
+        })
         .collect();
     let own = back(&settings.parameters_of_member(name));
     if !own.is_empty() {

@@ -59,7 +59,10 @@ pub fn clone(
     };
     // A clone in place has no copy to fall back on, so it uses only the primary as its source.
     let from = reign.holder.clone();
-    let space = format!("{} bytes needed, {} available", shortage.needs_bytes, shortage.has_bytes);
+    let space = format!(
+        "{} bytes needed, {} available",
+        shortage.needs_bytes, shortage.has_bytes
+    );
     let corruption = (is_repair || avoids_primary)
         .then(|| "the old copy is kept because corruption was found".to_owned());
     match must_stay(view, reign, shortage).or(corruption) {
@@ -109,15 +112,20 @@ pub fn given_up(state: &ClusterState, me: &MemberName, running: &Action) -> Opti
     else {
         return None;
     };
-    let is_open = |id: &RequestId| state.requests.get(id).is_some_and(|candidate| candidate.is_open());
+    let is_open = |id: &RequestId| {
+        state
+            .requests
+            .get(id)
+            .is_some_and(|candidate| candidate.is_open())
+    };
     if request.as_ref().is_some_and(|id| !is_open(id)) {
         return Some("its request was cancelled".to_owned());
     }
     let is_forced_reinit = |kind: &RequestKind| matches!(kind, RequestKind::Reinit { member, force: true, .. } if member == me);
     let open = state.open_requests();
-    let newer = open
-        .iter()
-        .find(|candidate| Some(&candidate.id) != request.as_ref() && is_forced_reinit(&candidate.kind));
+    let newer = open.iter().find(|candidate| {
+        Some(&candidate.id) != request.as_ref() && is_forced_reinit(&candidate.kind)
+    });
     newer.map(|candidate| format!("superseded by a forced reinit from {}", candidate.by))
 }
 
@@ -161,7 +169,10 @@ fn must_stay(view: &MemberView, reign: &Reign, shortage: &NoRoom) -> Option<Stri
         return Some("this copy may still be needed to protect acknowledged commits".to_owned());
     }
     if !is_primary(view, reign) {
-        return Some(format!("{} is not known to be running as primary", reign.holder));
+        return Some(format!(
+            "{} is not known to be running as primary",
+            reign.holder
+        ));
     }
     // Otherwise one disk failure on the primary would lose the last copy.
     let streams = |(name, seen): (&MemberName, &Seen)| {
@@ -185,8 +196,12 @@ pub(super) fn follows(seen: &Seen, reign: &Reign) -> bool {
     let PostgresStatus::Standby(standby) = &seen.report.postgres else {
         return false;
     };
-    let is_primary =
-        |upstream: &crate::model::postgres::Follows| upstream.member == reign.holder && upstream.epoch == reign.epoch;
+    let is_primary = |upstream: &crate::model::postgres::Follows| {
+        upstream.member == reign.holder && upstream.epoch == reign.epoch
+    };
     standby.follows.as_ref().is_some_and(is_primary)
-        && standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming)
+        && standby
+            .receiver
+            .as_ref()
+            .is_some_and(|receiver| receiver.is_streaming)
 }

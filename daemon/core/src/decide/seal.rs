@@ -57,7 +57,9 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
         PostgresStatus::Stopping => idle(Reason::Stopping),
         PostgresStatus::Unresponsive { for_ms, .. } => super::member::unresponsive(*for_ms),
         PostgresStatus::Unknown { why } => idle(Reason::CannotTell(why.clone())),
-        PostgresStatus::Empty => idle(Reason::NothingToSeal("the data directory is empty".to_owned())),
+        PostgresStatus::Empty => idle(Reason::NothingToSeal(
+            "the data directory is empty".to_owned(),
+        )),
         PostgresStatus::Unusable { why, .. } => idle(Reason::NothingToSeal(why.clone())),
         PostgresStatus::Primary(_) => act(
             Action::Fence {

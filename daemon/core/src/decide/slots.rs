@@ -100,7 +100,11 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
     let mut plan = SlotPlan::default();
     for (name, wanted) in &view.state.settings.slots {
         let found = view.found.iter().find(|existing| existing.name == *name);
-        let mut known = learn(view, name, found.is_some_and(|existing| existing.is_same(wanted)));
+        let mut known = learn(
+            view,
+            name,
+            found.is_some_and(|existing| existing.is_same(wanted)),
+        );
         let is_ours = !view.copies_itself && *wanted != PermanentSlot::Physical;
         let (step, trouble) = match (view.role, &view.cannot_decode) {
             (Role::Primary, _) => on_primary(view, (name, wanted), found, known),
@@ -120,7 +124,11 @@ pub fn permanent_slots(view: &SlotsView) -> SlotPlan {
         });
     }
     let is_wanted = |name: &String| view.state.settings.slots.contains_key(name);
-    for found in view.found.iter().filter(|existing| !is_wanted(&existing.name)) {
+    for found in view
+        .found
+        .iter()
+        .filter(|existing| !is_wanted(&existing.name))
+    {
         let mut report = told(&found.name, Some(found));
         if let Some(known) = view.known.get(&found.name) {
             let is_over = is_over(view, known);
@@ -226,7 +234,8 @@ fn on_standby(
             Some(found) if !found.is_same(wanted) => (None, Some(other(found))),
             Some(found) if found.is_lost => anew(found),
             Some(found) => {
-                let ahead = position(view, name).filter(|restart_lsn| Some(*restart_lsn) > found.restart);
+                let ahead =
+                    position(view, name).filter(|restart_lsn| Some(*restart_lsn) > found.restart);
                 let idle = ahead.filter(|_| !found.is_active);
                 (idle.map(|to| SlotStep::Advance(name.clone(), to)), None)
             }
@@ -236,7 +245,8 @@ fn on_standby(
         let cause = match &view.cannot_decode {
             Some(cause) => cause.clone(),
             None => "is not synchronized to this standby yet; a promotion now would lose the \
-             consumer's position".to_owned(),
+             consumer's position"
+                .to_owned(),
         };
         Some(cause)
     };
@@ -250,7 +260,9 @@ fn on_standby(
 fn other(found: &FoundSlot) -> String {
     match &found.logical {
         None => "exists here as a physical slot".to_owned(),
-        Some((database, plugin)) => format!("exists here as a logical slot for database {database} with plugin {plugin}"),
+        Some((database, plugin)) => {
+            format!("exists here as a logical slot for database {database} with plugin {plugin}")
+        }
     }
 }
 

@@ -16,7 +16,11 @@ pub const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
 /// Leader rule: fails a snapshot whose member has been unreachable for too long.
 pub fn taker_lost(view: &ClusterView) -> Verdict {
-    let mut open = view.state.snapshots.iter().filter(|(_, record)| record.is_open());
+    let mut open = view
+        .state
+        .snapshots
+        .iter()
+        .filter(|(_, record)| record.is_open());
     let Some((id, snapshot)) = open.next() else {
         return Verdict::Pass;
     };

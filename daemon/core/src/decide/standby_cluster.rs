@@ -82,7 +82,9 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
     }
     let report = view.reports.get(leader).map(|seen| &seen.report)?;
     match &report.postgres {
-        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => Some("has no usable data directory".to_owned()),
+        PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
+            Some("has no usable data directory".to_owned())
+        }
         PostgresStatus::Unresponsive { .. } => Some("is not responding".to_owned()),
         PostgresStatus::Starting { for_ms, .. } if Duration::from_millis(*for_ms) > START_LIMIT => {
             Some("has not finished starting".to_owned())
@@ -110,7 +112,8 @@ fn settle(view: &ClusterView) -> Verdict {
         }
         _ => None,
     };
-    let is_change = |timeline: &TimelineId| state.ledger.base != *timeline || !state.ledger.entries.is_empty();
+    let is_change =
+        |timeline: &TimelineId| state.ledger.base != *timeline || !state.ledger.entries.is_empty();
     match timeline.filter(is_change) {
         Some(timeline) => propose(Command::BeginOn { timeline }, Reason::BeginsOn(timeline)),
         None => Verdict::Pass,
@@ -123,7 +126,10 @@ fn streamed(view: &ClusterView, leader: &MemberName) -> Option<TimelineId> {
         return None;
     };
     let follows = standby.follows.as_ref()?;
-    let receiver = standby.receiver.as_ref().filter(|receiver| receiver.is_streaming)?;
+    let receiver = standby
+        .receiver
+        .as_ref()
+        .filter(|receiver| receiver.is_streaming)?;
     (follows.member.as_str() == REMOTE).then_some(receiver.timeline)
 }
 
@@ -152,7 +158,10 @@ pub fn first_copy(view: &MemberView) -> Option<MemberVerdict> {
         request: None,
         in_place: None,
     };
-    Some(act(clone, Reason::Clone(from, "no data directory".to_owned())))
+    Some(act(
+        clone,
+        Reason::Clone(from, "no data directory".to_owned()),
+    ))
 }
 
 /// The next action of a member of a standby cluster. It follows the standby leader as if that were

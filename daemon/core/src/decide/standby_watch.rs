@@ -110,7 +110,8 @@ impl StandbyWatch {
         if sender.replayed >= track.proof {
             track.proven_since.get_or_insert(now);
         }
-        let lasts = |since: Option<Moment>, long| since.is_some_and(|start| now.since(start) >= long);
+        let lasts =
+            |since: Option<Moment>, long| since.is_some_and(|start| now.since(start) >= long);
         if lasts(track.late_since, GRAY_AFTER) {
             track.has_failed = true;
             // Streaming must be verified again.
@@ -128,7 +129,8 @@ impl StandbyWatch {
             u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
         };
         let late = |track: &Track| {
-            let is_reported = |since: &Moment| !track.is_connected || now.since(*since) >= WORTH_A_WORD;
+            let is_reported =
+                |since: &Moment| !track.is_connected || now.since(*since) >= WORTH_A_WORD;
             track.late_since.filter(is_reported).map(milliseconds)
         };
         let seen = self.tracks.iter().map(|(name, track)| StandbySeen {
@@ -247,7 +249,11 @@ mod tests {
         let gone = only(&tracker, 500);
         assert_eq!((gone.is_connected, gone.late_for_ms), (false, Some(300)));
         tracker.look(&primary(300, vec![sender(2, 100, 100)]), at(600));
-        assert_eq!(only(&tracker, 700).late_for_ms, Some(500), "reconnected but still behind");
+        assert_eq!(
+            only(&tracker, 700).late_for_ms,
+            Some(500),
+            "reconnected but still behind"
+        );
         tracker.look(&primary(400, vec![sender(2, 300, 300)]), at(800));
         assert_eq!(only(&tracker, 900).late_for_ms, None);
     }

@@ -184,7 +184,9 @@ pub(super) fn facts_of(
             let found = sync
                 .into_iter()
                 .flat_map(|sync| &sync.standbys)
-                .find(|standby| standby.member == *name && Some(standby.incarnation) == member.incarnation);
+                .find(|standby| {
+                    standby.member == *name && Some(standby.incarnation) == member.incarnation
+                });
             let late_for = found
                 .and_then(|standby| standby.late_for_ms)
                 .map(Duration::from_millis);
@@ -232,12 +234,18 @@ fn tries_for(view: &ClusterView, report: &MemberReport) -> Option<Duration> {
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return None;
     };
-    let is_streaming = standby.receiver.as_ref().is_some_and(|receiver| receiver.is_streaming);
+    let is_streaming = standby
+        .receiver
+        .as_ref()
+        .is_some_and(|receiver| receiver.is_streaming);
     if is_streaming {
         return None;
     }
     let epoch = view.state.epoch();
-    let is_pointed = standby.follows.as_ref().is_some_and(|upstream| upstream.epoch == epoch);
+    let is_pointed = standby
+        .follows
+        .as_ref()
+        .is_some_and(|upstream| upstream.epoch == epoch);
     if !is_pointed {
         return Some(Duration::ZERO);
     }
@@ -258,7 +266,9 @@ fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<S
         PostgresStatus::Standby(standby)
             if standby.replay_is_held && standby.receiver.is_none() =>
         {
-            return Some("its replay is blocked, which keeps the WAL receiver from starting".to_owned());
+            return Some(
+                "its replay is blocked, which keeps the WAL receiver from starting".to_owned(),
+            );
         }
         PostgresStatus::Standby(_) | PostgresStatus::Unknown { .. } => {}
         PostgresStatus::Empty
@@ -268,7 +278,10 @@ fn cannot_confirm(report: &MemberReport, late_for: Option<Duration>) -> Option<S
         | PostgresStatus::Primary(_)
         | PostgresStatus::Unresponsive { .. }
         | PostgresStatus::Stopping => {
-            return Some(format!("its PostgreSQL state is \"{}\"", report.postgres.word()));
+            return Some(format!(
+                "its PostgreSQL state is \"{}\"",
+                report.postgres.word()
+            ));
         }
     }
     let probes = [
@@ -342,8 +355,9 @@ fn while_standbys_attach(
     if view.state.settings.wanted_k() == 0 || seen.reign.is_activated || is_restored {
         return None;
     }
-    let may_connect =
-        |standby: &&StandbyFacts| standby.priority > 0 && standby.cannot_confirm.is_none() && !standby.confirms();
+    let may_connect = |standby: &&StandbyFacts| {
+        standby.priority > 0 && standby.cannot_confirm.is_none() && !standby.confirms()
+    };
     let mut expected = facts.values().filter(may_connect);
     let age = view.grant_age?;
     if age < ATTACH_PATIENCE {
@@ -351,7 +365,8 @@ fn while_standbys_attach(
             .any(|standby| standby.heard != Heard::No)
             .then_some(Verdict::Pass);
     }
-    if !expected.any(|standby| standby.heard == Heard::Yes) || view.recent_grants.len() >= FLAPPING {
+    if !expected.any(|standby| standby.heard == Heard::Yes) || view.recent_grants.len() >= FLAPPING
+    {
         return None;
     }
     // A pause prevents failover.

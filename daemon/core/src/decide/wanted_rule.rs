@@ -149,7 +149,11 @@ pub fn wanted(
         );
     }
     let classified = judge(current, facts);
-    let mut pool: BTreeSet<MemberName> = classified.confirm.union(&classified.kept).cloned().collect();
+    let mut pool: BTreeSet<MemberName> = classified
+        .confirm
+        .union(&classified.kept)
+        .cloned()
+        .collect();
     // A standby that is on its way out stays only until another one replaces it.
     let stays = |name: &&MemberName| facts.get(*name).is_some_and(|standby| standby.rank() > 0);
     let is_short = (pool.iter().filter(stays).count() as u64) < u64::from(k);
@@ -159,7 +163,12 @@ pub fn wanted(
         let is_proven = standby.proven_for.is_some_and(|proven| {
             is_short || standby.heard == Heard::Yes && (!standby.has_failed || proven >= PROVEN_FOR)
         });
-        if !is_member && standby.priority > 0 && is_proven && standby.late_for.is_none() && standby.is_connected {
+        if !is_member
+            && standby.priority > 0
+            && is_proven
+            && standby.late_for.is_none()
+            && standby.is_connected
+        {
             pool.insert(name.clone());
         }
     }
@@ -232,8 +241,12 @@ fn judge(current: &Rule, facts: &BTreeMap<MemberName, StandbyFacts>) -> Judged {
                 // Time during which the standby was down or not configured for this primary does
                 // not count against the primary.
                 let late_for = standby.late_for.unwrap_or_default();
-                let lasted = standby.tries_for.map_or(late_for, |tries| tries.min(late_for));
-                let shortest = classified.alone_for.map_or(lasted, |shortest| shortest.min(lasted));
+                let lasted = standby
+                    .tries_for
+                    .map_or(late_for, |tries| tries.min(late_for));
+                let shortest = classified
+                    .alone_for
+                    .map_or(lasted, |shortest| shortest.min(lasted));
                 classified.alone_for = Some(shortest).filter(|_| standby.late_for.is_some());
             }
         }
@@ -328,7 +341,8 @@ fn change(
         let cause = cause.or_else(|| Some(ineligible?.kept_out().to_owned()));
         let silent = facts.get(name).filter(|facts| facts.cannot_seal);
         let cause = cause.or_else(|| silent.map(|_| "its clusterd is unreachable".to_owned()));
-        let cause = cause.unwrap_or_else(|| "other standbys are preferred by priority or zone".to_owned());
+        let cause =
+            cause.unwrap_or_else(|| "other standbys are preferred by priority or zone".to_owned());
         (name.clone(), cause)
     });
     Change {

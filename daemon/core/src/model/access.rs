@@ -108,7 +108,9 @@ impl AccessList {
             return Some(format!("is too long (at most {LONGEST} bytes)"));
         }
         if line.trim_end().ends_with('\\') {
-            return Some("must not end with a backslash, which would join it to the next line".to_owned());
+            return Some(
+                "must not end with a backslash, which would join it to the next line".to_owned(),
+            );
         }
         let words = words(line);
         let first = words.first().map_or("", String::as_str);
@@ -139,10 +141,14 @@ fn hba_problem(line: &str, first: &str) -> Option<String> {
 
 fn ident_problem(words: &[String]) -> Option<String> {
     let [map, _system, _user] = words else {
-        return Some("invalid pg_ident.conf line (expected MAP SYSTEM-USER DATABASE-USER)".to_owned());
+        return Some(
+            "invalid pg_ident.conf line (expected MAP SYSTEM-USER DATABASE-USER)".to_owned(),
+        );
     };
     (map == OWN_MAP).then(|| {
-        format!("map {OWN_MAP} is reserved for the daemon's superuser connection (use another name)")
+        format!(
+            "map {OWN_MAP} is reserved for the daemon's superuser connection (use another name)"
+        )
     })
 }
 
@@ -254,12 +260,13 @@ impl AccessChange {
                     number: None,
                     line: None,
                 }),
-                _ => Err(format!(
-                    "missing line number (for example {prefix}.10=…)"
-                )),
+                _ => Err(format!("missing line number (for example {prefix}.10=…)")),
             };
         }
-        let parsed = number.parse().ok().filter(|parsed_number| (1..=HIGHEST).contains(parsed_number));
+        let parsed = number
+            .parse()
+            .ok()
+            .filter(|parsed_number| (1..=HIGHEST).contains(parsed_number));
         let Some(number) = parsed else {
             return Err(format!(
                 "invalid line number `{number}` (expected 1 to {HIGHEST})"

@@ -46,7 +46,9 @@ impl ArchiveAudit {
                 newest = Some((reporter, audit.clone()));
                 continue;
             };
-            let at = |audit_result: &ArchiveAudit| audit_result.found.as_ref().map(|found| found.at_unix_ms);
+            let at = |audit_result: &ArchiveAudit| {
+                audit_result.found.as_ref().map(|found| found.at_unix_ms)
+            };
             let found = match at(audit) > at(merged) {
                 true => audit.found.clone(),
                 false => merged.found.clone(),
@@ -89,7 +91,10 @@ mod tests {
             assert_eq!(merged.found.map(|found| found.at_unix_ms), Some(10));
         }
         assert_eq!(
-            ArchiveAudit::newest([].into_iter().map(|audit_result: &ArchiveAudit| ("a", audit_result))),
+            ArchiveAudit::newest(
+                [].into_iter()
+                    .map(|audit_result: &ArchiveAudit| ("a", audit_result))
+            ),
             None
         );
     }

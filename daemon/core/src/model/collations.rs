@@ -22,7 +22,11 @@ impl Collations {
     pub fn difference<'a>(&'a self, other: &'a Collations) -> Option<(&'a str, &'a str, &'a str)> {
         self.0.iter().find_map(|(locale, own_version)| {
             let other = other.0.get(locale)?;
-            (own_version != other).then_some((locale.as_str(), own_version.as_str(), other.as_str()))
+            (own_version != other).then_some((
+                locale.as_str(),
+                own_version.as_str(),
+                other.as_str(),
+            ))
         })
     }
 }
@@ -77,7 +81,11 @@ mod tests {
             reason.contains("version 2.41 for locale de_DE.UTF-8, but m1 has 2.36"),
             "{reason}"
         );
-        assert_eq!(blocker("m1", &other), None, "the primary stays eligible after an upgrade");
+        assert_eq!(
+            blocker("m1", &other),
+            None,
+            "the primary stays eligible after an upgrade"
+        );
         for alike in [
             primary.collations.clone(),
             map(&[]),

@@ -150,7 +150,8 @@ pub struct SyncReport {
 impl SyncReport {
     /// Whether a connected standby needs a new commit to verify that it is streaming.
     pub fn wants_a_commit(&self) -> bool {
-        let is_unverified = |standby: &StandbySeen| standby.is_connected && standby.proven_for_ms.is_none();
+        let is_unverified =
+            |standby: &StandbySeen| standby.is_connected && standby.proven_for_ms.is_none();
         self.standbys.iter().any(is_unverified)
     }
 }
@@ -193,7 +194,8 @@ pub fn confirmed_by(
             });
         on_connection || in_report
     };
-    quorum.set
+    quorum
+        .set
         .iter()
         .filter(|(member, incarnation)| is_confirmed(member, **incarnation))
         .map(|(member, incarnation)| (member.clone(), *incarnation))

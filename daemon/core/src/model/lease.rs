@@ -187,7 +187,10 @@ impl LeaseTimes {
             messages.push("stop_hard must be less than stop_soft".to_owned());
         }
         if self.stop_hard < Duration::from_millis(100) {
-            messages.push("stop_hard must be at least 100ms, to give the guard time to kill PostgreSQL".to_owned());
+            messages.push(
+                "stop_hard must be at least 100ms, to give the guard time to kill PostgreSQL"
+                    .to_owned(),
+            );
         }
         if self.election_min >= self.election_max {
             messages.push("election_min must be less than election_max".to_owned());

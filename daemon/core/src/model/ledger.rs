@@ -219,9 +219,21 @@ mod tests {
             left.into_iter().map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(left(2, 3, 300), [2, 1], "continued after the fork");
-        assert_eq!(left(4, 3, 300), [4, 2, 1], "branch of an abandoned timeline");
-        assert_eq!(left(3, 5, 300), [3, 1], "the target history continues on timeline 2");
-        assert_eq!(left(5, 4, 500), [5, 2, 1], "the target history continues on timeline 4");
+        assert_eq!(
+            left(4, 3, 300),
+            [4, 2, 1],
+            "branch of an abandoned timeline"
+        );
+        assert_eq!(
+            left(3, 5, 300),
+            [3, 1],
+            "the target history continues on timeline 2"
+        );
+        assert_eq!(
+            left(5, 4, 500),
+            [5, 2, 1],
+            "the target history continues on timeline 4"
+        );
     }
 
     #[test]

@@ -203,7 +203,10 @@ fn last_restore(state: &ClusterState) -> Option<(Measured, String)> {
         .find_map(|run| match run.ended() {
             Some((at, BackupOutcome::Verified(verification))) => {
                 let backup = verification.backup.as_deref().unwrap_or("(none)");
-                let description = format!("restore of {backup} on {}, until the first answered query", run.taker);
+                let description = format!(
+                    "restore of {backup} on {}, until the first answered query",
+                    run.taker
+                );
                 let measured = Measured::Took {
                     ms: verification.rto_ms?,
                     at_unix_ms: at,

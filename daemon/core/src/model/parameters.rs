@@ -141,7 +141,9 @@ pub fn stored_problem(name: &str, value: &str) -> Option<String> {
         return Some(format!("is managed by clusterd: it {reason}"));
     }
     if !is_name(name) {
-        return Some("is not a valid name of a parameter (use letters, digits, _ and .)".to_owned());
+        return Some(
+            "is not a valid name of a parameter (use letters, digits, _ and .)".to_owned(),
+        );
     }
     if value.contains(['\n', '\r', '\0']) {
         return Some("the value must not contain a line break".to_owned());

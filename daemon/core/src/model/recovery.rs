@@ -60,7 +60,11 @@ impl FromStr for VerifyLevel {
         ]
         .into_iter()
         .find(|level| level.word() == text)
-        .ok_or_else(|| format!("invalid verification level `{text}` (expected files, archive, start or replay)"))
+        .ok_or_else(|| {
+            format!(
+                "invalid verification level `{text}` (expected files, archive, start or replay)"
+            )
+        })
     }
 }
 
@@ -188,7 +192,8 @@ impl RecoverySettings {
     pub fn changed(&self) -> Vec<RecoverySetting> {
         let default = RecoverySettings::default().all();
         let current = self.all().into_iter().zip(default);
-        current.filter(|(current, default)| current != default)
+        current
+            .filter(|(current, default)| current != default)
             .map(|(current, _)| current)
             .collect()
     }
@@ -222,7 +227,8 @@ impl RecoverySettings {
     pub fn problems(&self) -> Vec<String> {
         let mut messages = Vec::new();
         if self.keep_at_least == 0 {
-            messages.push("keep_at_least: must be at least 1, or no backup would be kept".to_owned());
+            messages
+                .push("keep_at_least: must be at least 1, or no backup would be kept".to_owned());
         }
         if self.verify_timeout_ms == 0 {
             messages.push("verify_timeout: must be at least 1ms".to_owned());
@@ -380,8 +386,8 @@ fn objective(value: &str) -> Result<Option<u64>, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::model::settings_text::CLUSTER_KEYS;
     use super::*;
+    use crate::model::settings_text::CLUSTER_KEYS;
 
     #[test]
     fn every_setting_is_read_back_as_it_is_shown_and_named_in_the_list() {

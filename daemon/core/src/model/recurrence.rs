@@ -93,7 +93,8 @@ impl Recurrence {
 /// Parses a time such as `02:00` into minutes since midnight.
 fn time_of_day(text: &str) -> Option<u64> {
     let (hour, minute) = text.split_once(':')?;
-    let is_plain = |digits: &str| digits.len() == 2 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let is_plain =
+        |digits: &str| digits.len() == 2 && digits.bytes().all(|byte| byte.is_ascii_digit());
     if !is_plain(hour) || !is_plain(minute) {
         return None;
     }
@@ -252,7 +253,9 @@ mod tests {
             assert!(error.contains("daily 02:00"), "{bad}: {error}");
         }
         assert!("every soon".parse::<Recurrence>().is_err());
-        let error = "61 * * * *".parse::<Recurrence>().expect_err("invalid minute");
+        let error = "61 * * * *"
+            .parse::<Recurrence>()
+            .expect_err("invalid minute");
         assert!(error.contains("61"), "{error}");
     }
 

@@ -205,7 +205,8 @@ impl Trunk {
                 Root::Place { timeline, end } => is_on_line(ledger, position, (*timeline, *end)),
                 Root::Undone { epoch: last, trunk } => {
                     let before = trunk.as_ref();
-                    epoch <= *last && before.is_none_or(|lineage| lineage.has(ledger, position, epoch))
+                    epoch <= *last
+                        && before.is_none_or(|lineage| lineage.has(ledger, position, epoch))
                 }
             }
     }
@@ -225,7 +226,9 @@ impl ClusterState {
             return copier == member && *copy == incarnation;
         }
         let position = self.ledger.position(timeline, end);
-        position.is_some_and(|position_in_ledger| trunk.has(&self.ledger, (timeline, end), position_in_ledger.epoch))
+        position.is_some_and(|position_in_ledger| {
+            trunk.has(&self.ledger, (timeline, end), position_in_ledger.epoch)
+        })
     }
 
     /// The restored copy from which the generation's first primary must be promoted. `None` once

@@ -53,9 +53,11 @@ impl Rule {
         let mut joint = rules.next()?.clone();
         for rule in rules {
             joint.k = joint.k.min(rule.k);
-            joint
-                .set
-                .extend(rule.set.iter().map(|(name, incarnation)| (name.clone(), *incarnation)));
+            joint.set.extend(
+                rule.set
+                    .iter()
+                    .map(|(name, incarnation)| (name.clone(), *incarnation)),
+            );
             joint.id = joint.id.max(rule.id);
         }
         Some(joint)
@@ -119,7 +121,11 @@ pub fn demanding(live: &[Rule]) -> Vec<Rule> {
 /// activation and again during its next promotion has lost no data.
 pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<Rule> {
     let set = sealed_set(sealed);
-    let promoted = state.ledger.entries.iter().filter(|entry| entry.fork.is_some());
+    let promoted = state
+        .ledger
+        .entries
+        .iter()
+        .filter(|entry| entry.fork.is_some());
     let newest = promoted
         .filter(|entry| set.contains(&(entry.member.clone(), entry.incarnation)))
         .map(|entry| entry.epoch)
@@ -128,8 +134,8 @@ pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<Rule> {
         .into_iter()
         .filter(|rule| {
             let primary = state.ledger.of_epoch(rule.epoch);
-            let is_primary_sealed =
-                primary.is_some_and(|entry| set.contains(&(entry.member.clone(), entry.incarnation)));
+            let is_primary_sealed = primary
+                .is_some_and(|entry| set.contains(&(entry.member.clone(), entry.incarnation)));
             let is_overtaken = newest.is_some_and(|epoch| rule.epoch < epoch);
             !(is_primary_sealed || is_overtaken || rule.is_blocked_by_standbys(&set))
         })
@@ -147,7 +153,11 @@ pub fn missing(state: &ClusterState, sealed: &[SealReport]) -> BTreeSet<MemberNa
             .of_epoch(rule.epoch)
             .map(|entry| (entry.member.clone(), entry.incarnation));
         let needed = rule.set.into_iter().chain(primary);
-        missing.extend(needed.filter(|standby| !set.contains(standby)).map(|standby| standby.0));
+        missing.extend(
+            needed
+                .filter(|standby| !set.contains(standby))
+                .map(|standby| standby.0),
+        );
     }
     missing
 }
@@ -244,9 +254,15 @@ mod tests {
             unblocked(state, &[seal("b", 2), seal("c", incarnation)]).is_empty()
         };
         assert!(blocked(&state, 1));
-        assert!(!blocked(&state, 2), "another incarnation of c does not count");
+        assert!(
+            !blocked(&state, 2),
+            "another incarnation of c does not count"
+        );
         state.ledger.entries[1].fork = None;
-        assert!(!blocked(&state, 1), "an epoch that was never promoted does not count");
+        assert!(
+            !blocked(&state, 1),
+            "an epoch that was never promoted does not count"
+        );
     }
 
     #[test]

@@ -240,7 +240,9 @@ impl Settings {
     /// The PostgreSQL parameters set for one member at run time.
     pub fn parameters_of_member(&self, member: &MemberName) -> BTreeMap<String, String> {
         let overrides = self.members.get(member);
-        overrides.map(|overrides| overrides.parameters.clone()).unwrap_or_default()
+        overrides
+            .map(|overrides| overrides.parameters.clone())
+            .unwrap_or_default()
     }
 
     /// The `pg_hba.conf` or `pg_ident.conf` lines for a server in `role`, with their settings keys,
@@ -295,13 +297,19 @@ impl Settings {
 }
 
 /// Defaults are not serialized, so older versions that lack the key can still read the settings.
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 fn is_one(number: &u32) -> bool {
     *number == 1
 }
 
 /// See [`is_one`].
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }

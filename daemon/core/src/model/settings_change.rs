@@ -158,13 +158,21 @@ impl SettingsChange {
         }
         let members = &mut next.members;
         each(&self.nosync, members, |overrides| &mut overrides.nosync);
-        each(&self.sync_priority, members, |overrides| &mut overrides.sync_priority);
-        each(&self.nofailover, members, |overrides| &mut overrides.nofailover);
+        each(&self.sync_priority, members, |overrides| {
+            &mut overrides.sync_priority
+        });
+        each(&self.nofailover, members, |overrides| {
+            &mut overrides.nofailover
+        });
         each(&self.failover_priority, members, |overrides| {
             &mut overrides.failover_priority
         });
-        each(&self.noloadbalance, members, |overrides| &mut overrides.noloadbalance);
-        each(&self.clonefrom, members, |overrides| &mut overrides.clonefrom);
+        each(&self.noloadbalance, members, |overrides| {
+            &mut overrides.noloadbalance
+        });
+        each(&self.clonefrom, members, |overrides| {
+            &mut overrides.clonefrom
+        });
         for (member, change) in &self.member_parameters {
             let overrides = members.entry(member.clone()).or_default();
             put(change, &mut overrides.parameters);

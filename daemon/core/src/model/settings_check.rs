@@ -22,7 +22,10 @@ impl Settings {
             messages.push("seal_patience: must be at most 1min".to_owned());
         }
         if self.probe_limit_ms < 1000 {
-            messages.push("probe_limit: must be at least 1s, because a busy disk can take that long".to_owned());
+            messages.push(
+                "probe_limit: must be at least 1s, because a busy disk can take that long"
+                    .to_owned(),
+            );
         }
         messages.extend(self.durability().problems_among(members));
         messages.extend(self.recovery.problems());
@@ -53,7 +56,9 @@ impl Settings {
                 Some(MemberKind::Database) => {}
             }
             if overrides.nofailover == Some(true)
-                && overrides.failover_priority.is_some_and(|priority| priority > 0)
+                && overrides
+                    .failover_priority
+                    .is_some_and(|priority| priority > 0)
             {
                 messages.push(format!(
                     "members.{name}.failover_priority: contradicts nofailover (keep one)"
@@ -65,14 +70,17 @@ impl Settings {
                 messages.push(format!("members.{name}.{}: {reason}", cascade::KEY));
             }
             let archive_only = overrides.tags.get(archive_only::KEY);
-            if let Some(other) = archive_only.filter(|value| !["true", "false"].contains(&value.as_str()))
+            if let Some(other) =
+                archive_only.filter(|value| !["true", "false"].contains(&value.as_str()))
             {
                 messages.push(format!(
                     "members.{name}.{}: invalid value `{other}` (expected true or false)",
                     archive_only::KEY
                 ));
             }
-            if overrides.nosync == Some(true) && overrides.sync_priority.is_some_and(|priority| priority > 0) {
+            if overrides.nosync == Some(true)
+                && overrides.sync_priority.is_some_and(|priority| priority > 0)
+            {
                 messages.push(format!(
                     "members.{name}.sync_priority: contradicts nosync (keep one)"
                 ));
@@ -123,11 +131,9 @@ impl Settings {
             ("primary.parameters".to_owned(), &self.primary_parameters),
             ("standby.parameters".to_owned(), &self.standby_parameters),
         ];
-        maps.extend(
-            self.members
-                .iter()
-                .map(|(name, overrides)| (format!("members.{name}.parameters"), &overrides.parameters)),
-        );
+        maps.extend(self.members.iter().map(|(name, overrides)| {
+            (format!("members.{name}.parameters"), &overrides.parameters)
+        }));
         maps
     }
 
@@ -195,13 +201,18 @@ impl Durability {
     pub fn problems(&self) -> Vec<String> {
         let mut messages = Vec::new();
         if self.k == 0 {
-            messages.push("k: must be at least 1 (use mode `async` for no synchronous standby)".to_owned());
+            messages.push(
+                "k: must be at least 1 (use mode `async` for no synchronous standby)".to_owned(),
+            );
         }
         if self.k > MOST_CONFIRMATIONS {
             messages.push(format!("k: too many (at most {MOST_CONFIRMATIONS})"));
         }
         if self.k_min == 0 {
-            messages.push("k_min: must be at least 1 (use mode `sync` to allow writes without a standby)".to_owned());
+            messages.push(
+                "k_min: must be at least 1 (use mode `sync` to allow writes without a standby)"
+                    .to_owned(),
+            );
         }
         if self.mode == Mode::Strict && self.k_min > self.k {
             messages.push(format!("k_min: must not exceed k (at most {})", self.k));

@@ -66,7 +66,10 @@ impl SettingsChange {
             reader.take(assignment);
         }
         if assignments.is_empty() {
-            reader.problem("settings", format!("nothing to change (valid keys: {CLUSTER_KEYS})"));
+            reader.problem(
+                "settings",
+                format!("nothing to change (valid keys: {CLUSTER_KEYS})"),
+            );
         }
         (reader.change, reader.problems)
     }
@@ -117,7 +120,9 @@ impl Reader {
                 self.change.accept_other_collations = accepts.map(Option::unwrap_or_default);
             }
             "standby_cluster" if value.is_empty() => self.change.standby_cluster = Some(None),
-            "standby_cluster" => self.change.standby_cluster = self.parse_value(key, value).map(Some),
+            "standby_cluster" => {
+                self.change.standby_cluster = self.parse_value(key, value).map(Some)
+            }
             // An empty value disables the schedule, as it removes any other optional setting.
             "backup_schedule" if value.is_empty() => {
                 self.change.backup_schedule = Some(Recurrence::Off);
@@ -214,7 +219,10 @@ impl Reader {
         };
         if let Some(tag) = tag {
             if tag.is_empty() || TAGS.contains(&tag) && tag != cascade::KEY {
-                return self.problem(key, format!("the tag name is empty or reserved (valid keys: {MEMBER_KEYS})"));
+                return self.problem(
+                    key,
+                    format!("the tag name is empty or reserved (valid keys: {MEMBER_KEYS})"),
+                );
             }
             let value = (!value.is_empty()).then(|| value.to_owned());
             let into = self.change.member_tags.entry(name).or_default();
@@ -233,7 +241,10 @@ impl Reader {
             return;
         }
         if !TAGS.contains(&key) {
-            return self.problem(key, format!("is not a per-member setting (valid keys: {MEMBER_KEYS})"));
+            return self.problem(
+                key,
+                format!("is not a per-member setting (valid keys: {MEMBER_KEYS})"),
+            );
         }
         let Some(switch) = self.switch(key, value) else {
             return;
@@ -282,8 +293,10 @@ impl Reader {
             "false" | "off" | "no" => Some(Some(false)),
             "" => Some(None),
             other => {
-                let text = format!("invalid value `{other}` (expected true or false, or empty to remove the \
-                 setting)");
+                let text = format!(
+                    "invalid value `{other}` (expected true or false, or empty to remove the \
+                 setting)"
+                );
                 self.problem(key, text);
                 None
             }
@@ -389,7 +402,10 @@ mod tests {
             ("zones.B!: ", "member name"),
             ("colour: no such key", "k_min"),
             ("probe_limit: invalid duration `soon`", "10s"),
-            ("parameters.fsync: is managed by clusterd", "acknowledged commits"),
+            (
+                "parameters.fsync: is managed by clusterd",
+                "acknowledged commits",
+            ),
             (
                 "standby.parameters.shared_preload_libraries: ",
                 "config file",

@@ -87,8 +87,9 @@ pub fn name_problem(name: &str) -> Option<String> {
              underscores)"
         ));
     }
-    name.starts_with(OF_MEMBERS)
-        .then(|| format!("the prefix {OF_MEMBERS} is reserved for members' slots (use another name)"))
+    name.starts_with(OF_MEMBERS).then(|| {
+        format!("the prefix {OF_MEMBERS} is reserved for members' slots (use another name)")
+    })
 }
 
 /// Validates the permanent slots and returns one message per problem.

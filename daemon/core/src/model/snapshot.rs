@@ -230,7 +230,10 @@ impl Snapshot {
     /// The status of one member's part, with the reason.
     pub fn status_of(&self, member: &MemberName) -> (PartStatus, Option<&str>) {
         if !self.asked.contains(member) {
-            return (PartStatus::Missing, Some("the member joined after the snapshot began"));
+            return (
+                PartStatus::Missing,
+                Some("the member joined after the snapshot began"),
+            );
         }
         match &self.stage {
             Stage::Completed(_) if !self.parts.contains_key(member) => {

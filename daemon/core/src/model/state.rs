@@ -314,10 +314,10 @@ impl ClusterState {
     pub fn never_promoted(&self, name: &MemberName) -> Option<&'static str> {
         match self.tags_of(name).priority() {
             0 if self.maintenance.contains_key(name) => Some("is in maintenance"),
-            0 if delayed::of(&self.settings, name).is_some() => {
-                Some("is a delayed standby (remove the delay with `settings set --member NAME \
-                 apply_delay=`)")
-            }
+            0 if delayed::of(&self.settings, name).is_some() => Some(
+                "is a delayed standby (remove the delay with `settings set --member NAME \
+                 apply_delay=`)",
+            ),
             0 => Some("is tagged nofailover"),
             _ => None,
         }
@@ -327,13 +327,17 @@ impl ClusterState {
     /// member.
     pub fn tags_of(&self, name: &MemberName) -> Tags {
         let member = self.members.get(name);
-        member.map_or_else(Tags::default, |member| self.tags_in_force(name, &member.tags))
+        member.map_or_else(Tags::default, |member| {
+            self.tags_in_force(name, &member.tags)
+        })
     }
 
     /// A member's effective priority as a sync standby; 0 means never.
     pub fn sync_priority(&self, name: &MemberName) -> u32 {
         let member = self.members.get(name);
-        member.map_or(0, |member| self.tags_in_force(name, &member.tags).sync_priority())
+        member.map_or(0, |member| {
+            self.tags_in_force(name, &member.tags).sync_priority()
+        })
     }
 
     /// Whether the member's server may be stopped: it is in no live sync quorum in which another
@@ -374,6 +378,7 @@ impl ClusterState {
     /// length.
     pub fn longest_lease(&self) -> Duration {
         let current = self.settings.times().lease;
-        self.previous_lease.map_or(current, |previous| previous.max(current))
+        self.previous_lease
+            .map_or(current, |previous| previous.max(current))
     }
 }

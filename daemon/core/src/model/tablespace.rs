@@ -49,7 +49,9 @@ pub fn read_mapping(text: &str) -> Result<(PathBuf, PathBuf), String> {
     let (old_dir, new_dir) = (path(&text[..separator]), path(&text[separator + 1..]));
     match old_dir.is_absolute() && new_dir.is_absolute() {
         true => Ok((old_dir, new_dir)),
-        false => Err(format!("invalid tablespace mapping `{text}`: both paths must be absolute")),
+        false => Err(format!(
+            "invalid tablespace mapping `{text}`: both paths must be absolute"
+        )),
     }
 }
 

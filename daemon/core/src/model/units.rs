@@ -19,9 +19,12 @@ fn split(text: &str) -> Option<(u64, &str)> {
 ///
 /// The text is invalid. The message shows the expected format.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let bad =
-        || format!("invalid duration `{text}` (expected a value such as \"250ms\", \"10s\", \"5min\" or \
-         \"1h\")");
+    let bad = || {
+        format!(
+            "invalid duration `{text}` (expected a value such as \"250ms\", \"10s\", \"5min\" or \
+         \"1h\")"
+        )
+    };
     let (number, unit) = split(text).ok_or_else(bad)?;
     let factor = match unit {
         "ms" => 1,
@@ -43,7 +46,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 ///
 /// The text is invalid. The message shows the expected format.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let bad = || format!("invalid size `{text}` (expected a value such as \"512kB\", \"16MB\" or \"4GB\")");
+    let bad = || {
+        format!("invalid size `{text}` (expected a value such as \"512kB\", \"16MB\" or \"4GB\")")
+    };
     let (number, unit) = split(text).ok_or_else(bad)?;
     let factor = match unit {
         "B" => 1,

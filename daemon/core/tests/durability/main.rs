@@ -4,7 +4,10 @@
 //!
 //! `cargo test -p cluster-core --test durability -- --nocapture` prints the bounds and state
 //! counts. `DURABILITY_DEEP=30` also runs the long searches, each for at most 30 minutes.
-#![allow(clippy::disallowed_methods, reason = "the search measures its own duration")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the search measures its own duration"
+)]
 
 mod search;
 mod truths;

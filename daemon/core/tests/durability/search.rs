@@ -149,7 +149,8 @@ impl Search {
             };
             let is_new = node.follows != Some((to as u8, epoch));
             let has_fork = cluster.reign(epoch).is_some_and(|reign| reign.4);
-            if is_new && node.promise <= epoch && has_fork && self.is_on_line(cluster, node, epoch) {
+            if is_new && node.promise <= epoch && has_fork && self.is_on_line(cluster, node, epoch)
+            {
                 steps.push(Step::Attach { member: at, to });
             }
         }
@@ -195,7 +196,8 @@ impl Search {
         let Some((member, incarnation, parent, start, _)) = cluster.reign(epoch) else {
             return false;
         };
-        let is_same_incarnation = node.life == incarnation || self.wrong == Wrong::GrantWithoutIncarnation;
+        let is_same_incarnation =
+            node.life == incarnation || self.wrong == Wrong::GrantWithoutIncarnation;
         let is_at_start = node.wal.line() == parent && node.wal.len() == start;
         // These mutants promote at any LSN, because the position check would hide them.
         let skips_check = matches!(
@@ -221,7 +223,8 @@ impl Search {
             {
                 steps.push(Step::Report(at));
             }
-            let has_sealed = |index: usize| world.held[index].is_some_and(|seal| seal.target == target);
+            let has_sealed =
+                |index: usize| world.held[index].is_some_and(|seal| seal.target == target);
             for from in members.clone().filter(|from| *from != at) {
                 let source = world.members[from].wal;
                 if has_sealed(at)
@@ -350,7 +353,9 @@ impl Search {
         // The activation LSN belongs to the newest sync quorum that was set. After a `Withdraw`,
         // `given` may be higher.
         let set = cluster.live.iter().rev().find(|live| {
-            live.1 == cluster.epoch && live.0 <= node.server.given && Some(live.2) == node.server.newest
+            live.1 == cluster.epoch
+                && live.0 <= node.server.given
+                && Some(live.2) == node.server.newest
         });
         let (mut rule, mut x) = (set.map_or(0, |live| live.0), node.server.x);
         if self.wrong == Wrong::OlderRuleApplied {
@@ -389,7 +394,10 @@ impl Model for Search {
         for step in self.bounds.prefix {
             let mut steps = Vec::new();
             self.actions(&world, &mut steps);
-            assert!(steps.contains(step), "{step:?} is not among the enabled steps {steps:?}");
+            assert!(
+                steps.contains(step),
+                "{step:?} is not among the enabled steps {steps:?}"
+            );
             world = self.next_state(&world, *step).expect("the step is enabled");
         }
         vec![world]
@@ -553,11 +561,14 @@ impl Model for Search {
             Property::sometimes("the old primary follows", |_, world: &World| {
                 world.members[0].follows.is_some()
             }),
-            Property::sometimes("a new incarnation is a synchronous standby", |search: &Search, world| {
-                search.serves(world, |cluster| {
-                    (0..MOST).any(|member| cluster.live[0].2.life_of(member) > Some(0))
-                })
-            }),
+            Property::sometimes(
+                "a new incarnation is a synchronous standby",
+                |search: &Search, world| {
+                    search.serves(world, |cluster| {
+                        (0..MOST).any(|member| cluster.live[0].2.life_of(member) > Some(0))
+                    })
+                },
+            ),
         ]
     }
 }

@@ -222,7 +222,11 @@ impl Truths {
     }
 
     pub fn count(&self) -> usize {
-        self.known.read().expect("lock is not poisoned").truths.len()
+        self.known
+            .read()
+            .expect("lock is not poisoned")
+            .truths
+            .len()
     }
 
     /// Returns the state after a change, or `None` if `apply` rejects it.
@@ -292,7 +296,10 @@ impl Truths {
                     rule: RuleId(u64::from(rule)),
                 },
             ),
-            Change::Describe { member, life: ordinal } => commit(state, describe(member.into(), ordinal)),
+            Change::Describe {
+                member,
+                life: ordinal,
+            } => commit(state, describe(member.into(), ordinal)),
         }
     }
 
@@ -378,7 +385,8 @@ impl Truths {
 /// Makes each sync quorum refer to its members' current incarnations.
 fn name_whoever_is_there(rules: &mut [Rule], sealed: &[Option<Held>; MOST]) {
     for (name, incarnation_id) in rules.iter_mut().flat_map(|rule| &mut rule.set) {
-        *incarnation_id = sealed[number_of(name)].map_or(*incarnation_id, |sealed_at| incarnation(sealed_at.life));
+        *incarnation_id = sealed[number_of(name)]
+            .map_or(*incarnation_id, |sealed_at| incarnation(sealed_at.life));
     }
 }
 

@@ -324,8 +324,9 @@ impl World {
         for end in wal.behind(epoch) + 1..=wal.len() {
             let confirmed: u8 = (0..MOST)
                 .filter(|other| {
-                    rule.life_of(*other)
-                        .is_some_and(|incarnation| member.server.replies[*other][usize::from(incarnation)] >= end)
+                    rule.life_of(*other).is_some_and(|incarnation| {
+                        member.server.replies[*other][usize::from(incarnation)] >= end
+                    })
                 })
                 // A half-open connection and its successor count as two standbys.
                 .map(|_| {

@@ -88,7 +88,10 @@ impl Night {
         let before = self.look.state.clone();
         let done = apply(&mut self.look.state, self.index, &stamp);
         if done.is_err() {
-            assert_eq!(self.look.state, before, "a rejected command must not change the state");
+            assert_eq!(
+                self.look.state, before,
+                "a rejected command must not change the state"
+            );
         }
         done
     }
@@ -111,7 +114,11 @@ impl Night {
     /// Begins the run that is due and returns the member that takes it.
     fn begins(&mut self) -> MemberName {
         let new_leader = self.judge(Duration::from_millis(100));
-        assert_eq!(new_leader, Verdict::Pass, "a new leader waits for all reports");
+        assert_eq!(
+            new_leader,
+            Verdict::Pass,
+            "a new leader waits for all reports"
+        );
         let verdict = self.judge(HEARD);
         let Verdict::Propose(command, Reason::BackupDue(taker)) = verdict else {
             panic!("expected a run to begin: {verdict:?}");
@@ -151,7 +158,10 @@ impl Night {
             member,
             outcome: outcome.clone(),
         };
-        assert!(self.commit(end(name("a"))).is_err(), "only the taker may end a run");
+        assert!(
+            self.commit(end(name("a"))).is_err(),
+            "only the taker may end a run"
+        );
         self.commit(end(run.taker.clone()))
     }
 
@@ -176,17 +186,22 @@ fn stored() -> BackupOutcome {
 #[test]
 fn the_first_is_taken_at_once_and_each_moment_once_whoever_leads() {
     let mut cluster = Night::new("daily 02:00");
-    assert_eq!(cluster.begins(), name("c"), "prefers a standby that is not the leader");
+    assert_eq!(
+        cluster.begins(),
+        name("c"),
+        "prefers a standby that is not the leader"
+    );
     assert!(cluster.is_quiet(), "one at a time");
     cluster.leader = NodeId(2);
     cluster.now += 20 * HOUR;
-    assert!(
-        cluster.is_quiet(),
-        "the next run waits for this one to end"
-    );
+    assert!(cluster.is_quiet(), "the next run waits for this one to end");
     cluster.now -= 20 * HOUR;
     cluster.is_stored();
-    assert_eq!(cluster.end(stored()), Ok(Applied::Unchanged), "duplicate report");
+    assert_eq!(
+        cluster.end(stored()),
+        Ok(Applied::Unchanged),
+        "duplicate report"
+    );
     assert!(cluster.is_quiet(), "this scheduled time is done");
     cluster.now = NOW + 20 * HOUR - 1;
     assert!(cluster.is_quiet());
@@ -383,7 +398,10 @@ fn nothing_is_proven_before_the_first_backup_and_a_backup_and_a_proof_go_side_by
     cluster.is_stored();
     cluster.begins();
     assert!(cluster.state().open_run(RunKind::Verify).is_some());
-    assert!(cluster.end(stored()).is_err(), "a verification cannot end as a stored backup");
+    assert!(
+        cluster.end(stored()).is_err(),
+        "a verification cannot end as a stored backup"
+    );
     assert!(cluster.is_quiet());
     cluster.now += HOUR;
     cluster.begins();
@@ -407,7 +425,12 @@ fn a_proof_that_failed_is_tried_again_and_one_that_was_out_of_time_waits_for_its
             cluster.now += u64::try_from(RETRY_AFTER.as_millis()).expect("short");
         }
         assert!(cluster.is_quiet(), "{verdict:?}");
-        let last = cluster.state().history.last().expect("history entry").clone();
+        let last = cluster
+            .state()
+            .history
+            .last()
+            .expect("history entry")
+            .clone();
         let is_good = verdict == backup_run::Verdict::Successful;
         let what = if is_good {
             "verify-completed"
@@ -443,7 +466,11 @@ fn who_cannot_read_the_repository_takes_backups_and_proves_and_prunes_nothing() 
         "{message}"
     );
     assert_eq!(cluster.set("every 1h"), Ok(Applied::Changed));
-    assert_eq!(cluster.begins(), name("c"), "a waiting prune does not block backups");
+    assert_eq!(
+        cluster.begins(),
+        name("c"),
+        "a waiting prune does not block backups"
+    );
 }
 
 #[test]
@@ -518,7 +545,11 @@ fn recovery_is_judged_by_the_last_failover_the_last_restore_and_the_archive() {
         (slow.verdict, slow.measured_ms),
         (Kept::Breached, Some(20_000))
     );
-    assert_eq!(slow.since_unix_ms, Some(cluster.now), "breached since the measurement");
+    assert_eq!(
+        slow.since_unix_ms,
+        Some(cluster.now),
+        "breached since the measurement"
+    );
     let entry = |what: &str, at_unix_ms| HistoryEntry {
         index: 1,
         at_unix_ms,

@@ -29,7 +29,11 @@ impl Watch {
         let mut fixture = Look::new();
         fixture.report("a").health.commits_watched = true;
         let (now, index) = (NOW, 100);
-        Watch { look: fixture, now, index }
+        Watch {
+            look: fixture,
+            now,
+            index,
+        }
     }
 
     fn health(&mut self) -> &mut Health {
@@ -91,7 +95,11 @@ fn an_override_is_told_and_its_end_too() {
     assert!(entries[0].1.contains(OVERRIDE), "{entries:?}");
 
     cluster.health().commit_overrides.clear();
-    assert_eq!(cluster.judge(), Verdict::Pass, "rate-limited to once per minute");
+    assert_eq!(
+        cluster.judge(),
+        Verdict::Pass,
+        "rate-limited to once per minute"
+    );
     cluster.later();
     let entries = cluster.told();
     assert!(entries[0].1.contains("waits again"), "{entries:?}");

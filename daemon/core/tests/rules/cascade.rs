@@ -84,7 +84,11 @@ fn it_streams_from_the_one_its_tag_names_as_long_as_that_one_has_the_primarys_wa
         false,
         &reports(follows("a", true)),
     );
-    assert_eq!(attached_to(&verdict), to_a, "falls back to the primary after the timeout");
+    assert_eq!(
+        attached_to(&verdict),
+        to_a,
+        "falls back to the primary after the timeout"
+    );
     assert_eq!(verdict.reason.code(), "leaves-source");
 }
 
@@ -113,10 +117,17 @@ fn it_confirms_nothing_and_loops_lead_nowhere() {
     );
     let found = problems(&looped);
     assert!(
-        found.iter()
-            .any(|problem| problem.contains("replicatefrom") && problem.contains("replication cycle")),
+        found
+            .iter()
+            .any(|problem| problem.contains("replicatefrom")
+                && problem.contains("replication cycle")),
         "{found:?}"
     );
     let found = problems(&tagged(&[("b", "z")]));
-    assert!(found.iter().any(|problem| problem.contains("no database member z")), "{found:?}");
+    assert!(
+        found
+            .iter()
+            .any(|problem| problem.contains("no database member z")),
+        "{found:?}"
+    );
 }

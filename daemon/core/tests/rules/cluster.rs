@@ -17,7 +17,10 @@ pub fn name(text: &str) -> MemberName {
 }
 
 pub fn set(names: &[&str]) -> BTreeMap<MemberName, Incarnation> {
-    names.iter().map(|member| (name(member), Incarnation(1))).collect()
+    names
+        .iter()
+        .map(|member| (name(member), Incarnation(1)))
+        .collect()
 }
 
 pub fn commit(state: &mut ClusterState, command: Command) -> Result<Applied, Rejected> {
@@ -29,7 +32,10 @@ pub fn commit(state: &mut ClusterState, command: Command) -> Result<Applied, Rej
     };
     let result = apply(state, 1, &stamp);
     if result.is_err() {
-        assert_eq!(*state, before, "a rejected command must not change the state");
+        assert_eq!(
+            *state, before,
+            "a rejected command must not change the state"
+        );
     }
     assert_eq!(invariants::check(state), Vec::<String>::new());
     result

@@ -274,7 +274,11 @@ fn durability_settings_are_checked_as_a_whole() {
     }
     done(&mut state, Command::SetDurability(Box::new(good.clone())));
     assert_eq!(state.settings.durability(), good);
-    assert_eq!(state.live_rules.len(), 1, "only the leader's decisions change the sync quorum");
+    assert_eq!(
+        state.live_rules.len(),
+        1,
+        "only the leader's decisions change the sync quorum"
+    );
 }
 
 #[test]

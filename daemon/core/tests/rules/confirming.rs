@@ -24,7 +24,9 @@ fn ask(fixture: &Look) -> Confirming {
 
 fn why(fixture: &Look, member: &str) -> String {
     let standbys = ask(fixture).standbys;
-    let one = standbys.iter().find(|standby| standby.member == name(member));
+    let one = standbys
+        .iter()
+        .find(|standby| standby.member == name(member));
     let one = one.expect("a standby");
     assert_eq!(one.confirms, one.why_not.is_none());
     one.why_not.clone().unwrap_or_default()
@@ -109,7 +111,10 @@ fn only_those_who_are_well_now_are_counted() {
 #[test]
 fn writes_that_wait_are_not_called_well() {
     let mut fixture = of(1, 1);
-    assert_eq!(fixture.asked(&[], decide_cluster).reason(), &Reason::AllWell);
+    assert_eq!(
+        fixture.asked(&[], decide_cluster).reason(),
+        &Reason::AllWell
+    );
     fixture.state.settings.mode = Mode::Strict;
     fixture.late("b", 1_500).silent("b");
     let verdict = fixture.asked(&[], decide_cluster);
@@ -204,7 +209,10 @@ fn every_standby_has_its_reason() {
 
     let mut fixture = Look::new();
     fixture.report("a").sync = None;
-    assert_eq!(why(&fixture, "b"), "has no replication status from the primary");
+    assert_eq!(
+        why(&fixture, "b"),
+        "has no replication status from the primary"
+    );
     assert!(!ask(&fixture).is_proven);
 }
 
@@ -223,7 +231,10 @@ fn a_standby_outside_the_rule_says_how_it_comes_in() {
     assert_eq!(why(&fixture, "b"), "is not yet verified to be streaming");
     fixture.of("b").has_failed = true;
     fixture.of("b").proven_for_ms = Some(12_000);
-    assert_eq!(why(&fixture, "b"), "has streamed for 12 s since its last failure; eligible after 30 s");
+    assert_eq!(
+        why(&fixture, "b"),
+        "has streamed for 12 s since its last failure; eligible after 30 s"
+    );
     fixture.of("b").proven_for_ms = Some(30_000);
     assert_eq!(why(&fixture, "b"), "is about to become synchronous");
     assert!(propose(&mut fixture.state, rule(3, 1, 1, &["b", "c"])).is_ok());
@@ -257,7 +268,9 @@ fn who_is_missing_since_when_what_is_at_risk_and_what_overrides_it() {
         "c is reachable and has yet to seal"
     );
     fixture.sealed("c", 150);
-    let found = fixture.asked(&[], blocked).expect("either b or c may have acknowledged");
+    let found = fixture
+        .asked(&[], blocked)
+        .expect("either b or c may have acknowledged");
     let five = Some(Duration::from_secs(5));
     assert_eq!(found.missing, [(name("a"), five), (name("b"), five)]);
     assert_eq!(found.to, Some(name("c")));
@@ -280,7 +293,11 @@ fn who_is_missing_since_when_what_is_at_risk_and_what_overrides_it() {
         found.at_risk
     );
     fixture.state.settings.mode = Mode::Async;
-    assert_eq!(fixture.asked(&[], blocked), None, "async mode does not wait for missing members");
+    assert_eq!(
+        fixture.asked(&[], blocked),
+        None,
+        "async mode does not wait for missing members"
+    );
 }
 
 #[test]
@@ -290,7 +307,11 @@ fn the_history_says_who_confirms_and_what_may_be_lost_under_each_rule() {
         let id = fixture.state.last_rule.0 + 1;
         assert!(propose(&mut fixture.state, rule(id, 1, k, named)).is_ok());
         assert!(activate(&mut fixture.state, id, 200, named).is_ok());
-        fixture.state.history.last().map(|entry| entry.reason.clone())
+        fixture
+            .state
+            .history
+            .last()
+            .map(|entry| entry.reason.clone())
     };
     let two = "rule 2: 2 of [b, c, d]; 1 of them may be lost and writes go on, 1 together with the primary";
     assert_eq!(activate_quorum(2, &["b", "c", "d"]).as_deref(), Some(two));

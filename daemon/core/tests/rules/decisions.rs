@@ -184,12 +184,16 @@ impl Look {
     }
 
     pub fn sync(&mut self) -> &mut SyncReport {
-        self.report("a").sync.as_mut().expect("the primary has a sync report")
+        self.report("a")
+            .sync
+            .as_mut()
+            .expect("the primary has a sync report")
     }
 
     pub fn of(&mut self, member: &str) -> &mut StandbySeen {
         let mut all = self.sync().standbys.iter_mut();
-        all.find(|standby| standby.member == name(member)).expect("known standby")
+        all.find(|standby| standby.member == name(member))
+            .expect("known standby")
     }
 
     pub fn late(&mut self, member: &str, ms: u64) -> &mut Look {
@@ -286,7 +290,8 @@ fn a_healthy_rule_stays() {
 fn gray_standby_leaves_when_another_confirms() {
     let mut fixture = Look::new();
     assert!(fixture.late("b", 900).passes());
-    fixture.late("b", 1000)
+    fixture
+        .late("b", 1000)
         .proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
     // Only after a renewal by the primary within the last renewal interval.
     fixture.base_age = Duration::from_millis(300);
@@ -319,7 +324,11 @@ fn a_standby_whose_postgres_is_gone_leaves_at_once() {
 #[test]
 fn a_leader_that_has_not_heard_a_standby_yet_neither_drops_it_nor_blames_the_primary() {
     let mut fixture = Look::new();
-    fixture.late("b", 9000).late("c", 9000).silent("b").silent("c");
+    fixture
+        .late("b", 9000)
+        .late("c", 9000)
+        .silent("b")
+        .silent("c");
     fixture.leading_for = Duration::from_millis(900);
     assert!(fixture.passes());
     fixture.leading_for = Duration::from_millis(1000);
@@ -390,7 +399,11 @@ fn a_standby_that_failed_returns_after_thirty_seconds_or_at_once_when_it_is_need
 fn sync_comes_back_from_nobody_and_strict_never_goes_there() {
     let mut fixture = Look::new();
     fixture.settings(Mode::Strict, 1, 1, &[]);
-    fixture.late("b", 1200).late("c", 1200).silent("b").silent("c");
+    fixture
+        .late("b", 1200)
+        .late("c", 1200)
+        .silent("b")
+        .silent("c");
     assert!(fixture.passes(), "writes wait");
     fixture.settings(Mode::Sync, 1, 1, &[]);
     fixture.proposes(&rule(2, 1, 0, &[]), "degrade");
@@ -470,7 +483,10 @@ fn tags_and_zones_say_who_confirms() {
         1,
         &[("a", "left"), ("b", "left"), ("c", "left")],
     );
-    assert!(fixture.passes(), "without another zone, standbys in the same zone are used");
+    assert!(
+        fixture.passes(),
+        "without another zone, standbys in the same zone are used"
+    );
 }
 
 #[test]
@@ -490,7 +506,10 @@ fn a_proposal_is_activated_once_its_quorum_has_x() {
     fixture.senders(vec![sender("b", 1, 190), sender("c", 1, 201)]);
     assert!(fixture.passes(), "c reports more WAL than the primary has");
     fixture.senders(vec![sender("b", 1, 190), sender("c", 0, 190)]);
-    assert!(fixture.passes(), "c is connected under the name of another epoch");
+    assert!(
+        fixture.passes(),
+        "c is connected under the name of another epoch"
+    );
     fixture.report("c").postgres = standby(180);
     let (verdict, code) = fixture.verdict();
     assert_eq!(code, "rule-proven");
@@ -577,7 +596,8 @@ fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
     let recorded = fixture.state.history.last().expect("history entry");
     assert_eq!(recorded.what, "members-missing");
     assert!(
-        recorded.reason
+        recorded
+            .reason
             .contains("a, c; at risk: commits acknowledged after 0/C8")
     );
     assert_eq!(fixture.verdict().1, "missing-members", "recorded only once");
@@ -597,9 +617,17 @@ fn that_a_promotion_waits_for_members_is_told_once_it_has_lasted_a_lease() {
     assert_eq!(fixture.state.missing_told.as_ref(), Some(&recorded));
     let again = Command::TellMissing(Box::new(only("c")), String::new());
     done(&mut fixture.state, again);
-    assert_eq!(fixture.state.missing_told.as_ref(), Some(&recorded), "all members are kept");
+    assert_eq!(
+        fixture.state.missing_told.as_ref(),
+        Some(&recorded),
+        "all members are kept"
+    );
     // A member returns, which unblocks the failover.
-    fixture.reports.get_mut(&name("c")).expect("known member").age = Duration::ZERO;
+    fixture
+        .reports
+        .get_mut(&name("c"))
+        .expect("known member")
+        .age = Duration::ZERO;
     fixture.sealed("c", 190);
     let (verdict, _) = fixture.verdict();
     let Verdict::Propose(grant, _) = verdict else {
@@ -633,7 +661,10 @@ fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
         panic!("{verdict:?}")
     };
     done(&mut fixture.state, *command);
-    assert!(matches!(fixture.verdict(), (Verdict::Wait(_), "fast-forward")));
+    assert!(matches!(
+        fixture.verdict(),
+        (Verdict::Wait(_), "fast-forward")
+    ));
     fixture.sealed("c", 200);
     let (verdict, code) = fixture.verdict();
     assert_eq!(code, "chosen");
@@ -642,7 +673,11 @@ fn a_lagging_candidate_is_fast_forwarded_from_the_best() {
     };
     done(&mut fixture.state, *command);
     assert_eq!(
-        fixture.state.reign.as_ref().map(|epoch_state| epoch_state.holder.clone()),
+        fixture
+            .state
+            .reign
+            .as_ref()
+            .map(|epoch_state| epoch_state.holder.clone()),
         Some(name("c"))
     );
 }

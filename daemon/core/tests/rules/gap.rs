@@ -70,9 +70,17 @@ fn what_the_primary_no_longer_keeps_is_cured_by_a_clone_and_said() {
 #[test]
 fn nothing_is_cloned_while_it_may_still_go_on() {
     let state = without_b();
-    assert!(!is_cloned(&asked(&state, Some(150), |_| ())), "the primary still has the WAL");
-    assert!(!is_cloned(&asked(&state, None, |_| ())), "the primary's oldest WAL is unknown");
-    let young = asked(&state, Some(160), |status| status.unattached_for_ms = Some(9_000));
+    assert!(
+        !is_cloned(&asked(&state, Some(150), |_| ())),
+        "the primary still has the WAL"
+    );
+    assert!(
+        !is_cloned(&asked(&state, None, |_| ())),
+        "the primary's oldest WAL is unknown"
+    );
+    let young = asked(&state, Some(160), |status| {
+        status.unattached_for_ms = Some(9_000)
+    });
     assert!(!is_cloned(&young), "the timeout has not expired");
     let replays = asked(&state, Some(160), |status| status.is_out_of_wal = false);
     assert!(!is_cloned(&replays), "replay is still progressing");

@@ -158,7 +158,11 @@ fn a_source_replays_only_what_it_could_not_hand_on_otherwise() {
     done(&mut state, Command::FastForward(Box::new(fetch)));
     let known = of_line(200);
     let running = asked(&state, held(200, 150), Some(&known));
-    assert_eq!(running, Action::Idle, "a running standby can send all WAL it has received");
+    assert_eq!(
+        running,
+        Action::Idle,
+        "a running standby can send all WAL it has received"
+    );
     let started = Standby {
         received: None,
         ..held(200, 150)
@@ -266,7 +270,10 @@ fn a_held_standby_that_cannot_attach_leaves_the_rule_and_the_primary_is_not_blam
         replay_is_held: true,
         ..receives
     });
-    assert!(fixture.passes(), "a standby that receives WAL also acknowledges it");
+    assert!(
+        fixture.passes(),
+        "a standby that receives WAL also acknowledges it"
+    );
 }
 
 /// In `async` mode, candidates do not fetch WAL from other members.

@@ -41,11 +41,17 @@ fn its_server_is_restarted_when_others_confirm_in_its_place() {
     asks_for_restart(&mut fixture.state);
     let (action, reason) = does(&fixture, true);
     assert_eq!(action, Action::Idle);
-    assert!(reason.contains("no longer a synchronous standby"), "{reason}");
+    assert!(
+        reason.contains("no longer a synchronous standby"),
+        "{reason}"
+    );
     let others = rule(2, 1, 1, &["c"]);
     fixture.proposes(&others, "standby-leaves-rule");
     assert!(propose(&mut fixture.state, others).is_ok());
-    assert!(!restarts(&fixture), "the old sync quorum is still in effect");
+    assert!(
+        !restarts(&fixture),
+        "the old sync quorum is still in effect"
+    );
     assert!(activate(&mut fixture.state, 2, 120, &["c"]).is_ok());
     assert!(restarts(&fixture));
 }
@@ -83,5 +89,8 @@ fn the_only_one_that_confirms_stays() {
     fixture.late("c", 1200);
     let (verdict, _) = fixture.verdict();
     let text = format!("{verdict:?}");
-    assert!(!text.contains("k: 0"), "the sync quorum must not degrade: {text}");
+    assert!(
+        !text.contains("k: 0"),
+        "the sync quorum must not degrade: {text}"
+    );
 }

@@ -46,7 +46,8 @@ fn the_leader_does_not_report_all_well_while_a_member_is_failing() {
         |fixture| fixture.report("c").postgres = PostgresStatus::Empty,
         |fixture| {
             let failed = CheckResult::failed("cause", "remedy");
-            fixture.report("a")
+            fixture
+                .report("a")
                 .health
                 .checks
                 .insert("any".to_owned(), failed);
@@ -85,7 +86,10 @@ fn a_flush_that_may_end_inside_a_record_is_no_mark() {
 fn a_new_feature_needs_every_member() {
     let mut fixture = Look::new();
     let check = |fixture: &Look, version| feature::check(version, &fixture.state, &fixture.reports);
-    assert_eq!(check(&fixture, Command::SettleLease.feature_version()), Ok(()));
+    assert_eq!(
+        check(&fixture, Command::SettleLease.feature_version()),
+        Ok(())
+    );
     for member in ["a", "b", "c"] {
         let refusal = check(&fixture, FEATURE_VERSION).expect_err("an older member");
         assert!(

@@ -252,7 +252,11 @@ fn lower_values_are_recorded_once_by_the_former_primary_after_a_clean_stop() {
         assert_eq!(acts(&other, stopped()), Action::StartSealed, "once");
     }
     other.lowering = None;
-    assert_eq!(acts(&other, stopped()), Action::StartSealed, "after a daemon restart");
+    assert_eq!(
+        acts(&other, stopped()),
+        Action::StartSealed,
+        "after a daemon restart"
+    );
 }
 
 #[test]
@@ -274,7 +278,11 @@ fn it_is_promoted_from_behind_its_record_and_by_nobody_who_does_not_know_of_it()
         assert_eq!(member.acts(&sealed(end)), abandon_grant, "not at {end}");
     }
     member.lowering = None;
-    assert_eq!(member.acts(&sealed(400)), abandon_grant, "after a daemon restart");
+    assert_eq!(
+        member.acts(&sealed(400)),
+        abandon_grant,
+        "after a daemon restart"
+    );
 }
 
 #[test]

@@ -39,7 +39,10 @@ fn end(member: &str) -> Command {
 fn refused(fixture: &mut Look, command: Command) -> String {
     let before = fixture.state.clone();
     let error = commit(&mut fixture.state, command).expect_err("the command is rejected");
-    assert_eq!(fixture.state, before, "a rejected command must not change the state");
+    assert_eq!(
+        fixture.state, before,
+        "a rejected command must not change the state"
+    );
     error.to_string()
 }
 
@@ -84,7 +87,10 @@ fn nobody_switches_over_to_it_and_its_readers_are_sent_elsewhere() {
 fn what_cannot_be_is_refused_with_the_reason() {
     let mut fixture = Look::new();
     let error = refused(&mut fixture, begin(wish("a")));
-    assert!(error.contains("a is the primary: switch over first"), "{error}");
+    assert!(
+        error.contains("a is the primary: switch over first"),
+        "{error}"
+    );
     let error = refused(&mut fixture, end("b"));
     assert_eq!(error, "b is not in maintenance");
     assert_eq!(
@@ -102,13 +108,22 @@ fn the_last_that_could_confirm_or_take_over_needs_force() {
     let mut fixture = Look::new();
     done(&mut fixture.state, begin(wish("b")));
     let error = refused(&mut fixture, begin(wish("c")));
-    assert!(error.contains("without c, only 0 of the 1 required"), "{error}");
-    assert!(error.contains("without c, no standby could be promoted"), "{error}");
+    assert!(
+        error.contains("without c, only 0 of the 1 required"),
+        "{error}"
+    );
+    assert!(
+        error.contains("without c, no standby could be promoted"),
+        "{error}"
+    );
     let forced = MaintenanceWish {
         force: true,
         ..wish("c")
     };
-    assert_eq!(commit(&mut fixture.state, begin(forced)), Ok(Applied::Changed));
+    assert_eq!(
+        commit(&mut fixture.state, begin(forced)),
+        Ok(Applied::Changed)
+    );
     // In `async` mode, another failover candidate is enough.
     let mut fixture = Look::new();
     fixture.settings(Mode::Async, 1, 1, &[]);
@@ -138,7 +153,10 @@ fn asked_again_it_gets_another_end_and_the_same_question_changes_nothing() {
         until_unix_ms: END + 5,
         ..wish("b")
     };
-    assert_eq!(commit(&mut fixture.state, begin(longer)), Ok(Applied::Changed));
+    assert_eq!(
+        commit(&mut fixture.state, begin(longer)),
+        Ok(Applied::Changed)
+    );
     assert_eq!(fixture.state.maintenance[&name("b")].until_unix_ms, END + 5);
 }
 

@@ -20,7 +20,10 @@ fn commit(state: &mut ClusterState, index: u64, command: Command) -> Result<Appl
     let before = state.clone();
     let result = apply(state, index, &stamp);
     if result.is_err() {
-        assert_eq!(*state, before, "a rejected command must not change the state");
+        assert_eq!(
+            *state, before,
+            "a rejected command must not change the state"
+        );
     }
     assert_eq!(invariants::check(state), Vec::<String>::new());
     result
@@ -44,10 +47,16 @@ fn remove(member: &str, force: bool) -> Command {
 }
 
 /// Returns the leader's membership change and its reason code.
-fn nodes(fixture: &Look, voters: &[u64], learners: &[(u64, bool)]) -> (Option<VoterChange>, String) {
+fn nodes(
+    fixture: &Look,
+    voters: &[u64],
+    learners: &[(u64, bool)],
+) -> (Option<VoterChange>, String) {
     let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
-    let learners: Vec<(NodeId, bool)> =
-        learners.iter().map(|(id, caught_up)| (NodeId(*id), *caught_up)).collect();
+    let learners: Vec<(NodeId, bool)> = learners
+        .iter()
+        .map(|(id, caught_up)| (NodeId(*id), *caught_up))
+        .collect();
     fixture.asked(&voters, |view| {
         let view = ClusterView {
             learners: &learners,
@@ -64,7 +73,10 @@ fn nodes(fixture: &Look, voters: &[u64], learners: &[(u64, bool)]) -> (Option<Vo
 #[test]
 fn a_new_host_catches_up_and_then_votes_beside_the_others() {
     let mut fixture = Look::new();
-    assert_eq!(commit(&mut fixture.state, 70, add("d")), Ok(Applied::Changed));
+    assert_eq!(
+        commit(&mut fixture.state, 70, add("d")),
+        Ok(Applied::Changed)
+    );
     assert_eq!(
         commit(&mut fixture.state, 71, add("d")),
         Ok(Applied::Unchanged),
@@ -79,7 +91,11 @@ fn a_new_host_catches_up_and_then_votes_beside_the_others() {
     assert_eq!(nodes(&fixture, &[0, 1, 2], &[(70, false)]), waits);
     let votes = joining(VoterChange::Add(node));
     assert_eq!(nodes(&fixture, &[0, 1, 2], &[(70, true)]), votes);
-    assert_eq!(nodes(&fixture, &[0, 1, 2, 70], &[]), waits, "the join is recorded next");
+    assert_eq!(
+        nodes(&fixture, &[0, 1, 2, 70], &[]),
+        waits,
+        "the join is recorded next"
+    );
     let joined = Command::Replaced { member: name("d") };
     assert_eq!(commit(&mut fixture.state, 72, joined), Ok(Applied::Changed));
     assert_eq!(nodes(&fixture, &[0, 1, 2, 70], &[]), (None, String::new()));
@@ -112,20 +128,27 @@ fn a_name_and_an_address_belong_to_one_member() {
         by,
     };
     let error = commit(&mut fixture.state, 71, same).expect_err("the address is in use");
-    assert_eq!(error.to_string(), "member d already uses the address d.example:8009");
+    assert_eq!(
+        error.to_string(),
+        "member d already uses the address d.example:8009"
+    );
 }
 
 #[test]
 fn a_member_that_nobody_needs_is_forgotten_and_its_node_leaves() {
     let mut fixture = Look::new();
     commit(&mut fixture.state, 70, add("d")).expect("d is new");
-    fixture.state
+    fixture
+        .state
         .settings
         .zones
         .insert(name("d"), "east".to_owned());
     commit(&mut fixture.state, 71, remove("d", false)).expect("d is not needed");
     assert!(!fixture.state.members.contains_key(&name("d")));
-    assert!(fixture.state.settings.zones.is_empty(), "the member's settings are removed too");
+    assert!(
+        fixture.state.settings.zones.is_empty(),
+        "the member's settings are removed too"
+    );
     let retiring = |node| {
         (
             Some(VoterChange::Remove(NodeId(node))),
@@ -149,12 +172,19 @@ fn nobody_is_forgotten_who_may_have_what_was_acknowledged() {
         error.expect_err("the member is needed").to_string()
     };
     let error = rejection("a", true);
-    assert!(error.contains("a is the primary: switch over first"), "{error}");
+    assert!(
+        error.contains("a is the primary: switch over first"),
+        "{error}"
+    );
     let error = rejection("b", true);
     assert!(error.contains("b is in the synchronous quorum"), "{error}");
     fixture.state.live_rules = vec![rule(1, 1, 1, &["b"])];
-    let error = commit(&mut fixture.state, 70, remove("c", false)).expect_err("only two members would remain");
-    assert!(error.to_string().contains("use --force to proceed anyway"), "{error}");
+    let error = commit(&mut fixture.state, 70, remove("c", false))
+        .expect_err("only two members would remain");
+    assert!(
+        error.to_string().contains("use --force to proceed anyway"),
+        "{error}"
+    );
     let mut alone = Look::new();
     alone.state.live_rules = vec![rule(1, 1, 1, &["b"])];
     commit(&mut alone.state, 70, remove("c", true)).expect("forced removal");

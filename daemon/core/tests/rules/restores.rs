@@ -102,12 +102,21 @@ fn nothing_changes_before_the_copy_is_there_and_one_is_made_at_a_time() {
     assert_eq!(commit(&mut state, begin("r1", "b")), Ok(Applied::Unchanged));
     let second = commit(&mut state, begin("r2", "c")).expect_err("a restore is already open");
     assert!(second.to_string().contains("restore undo"), "{second}");
-    assert!(commit(&mut state, copied("c")).is_err(), "only b prepares the copy");
+    assert!(
+        commit(&mut state, copied("c")).is_err(),
+        "only b prepares the copy"
+    );
     assert!(commit(&mut state, turn()).is_err(), "there is no copy");
-    assert!(commit(&mut state, confirm()).is_err(), "there is nothing to confirm");
+    assert!(
+        commit(&mut state, confirm()).is_err(),
+        "there is nothing to confirm"
+    );
     done(&mut state, undo());
     assert_eq!((&state.live_rules, &state.trunk), (&rules, &None));
-    assert!(commit(&mut state, copied("b")).is_err(), "the restore was cancelled");
+    assert!(
+        commit(&mut state, copied("b")).is_err(),
+        "the restore was cancelled"
+    );
     done(&mut state, begin("r2", "c"));
 }
 
@@ -166,7 +175,10 @@ fn what_was_given_up_never_counts_again() {
     let mut state = opened();
     done(&mut state, confirm());
     assert_eq!(commit(&mut state, confirm()), Ok(Applied::Unchanged));
-    assert!(commit(&mut state, undo()).is_err(), "a confirmed restore cannot be undone");
+    assert!(
+        commit(&mut state, undo()).is_err(),
+        "a confirmed restore cannot be undone"
+    );
     let counts = |timeline, end| {
         let incarnation = Incarnation(1);
         state.counts((&name("c"), incarnation), (TimelineId(timeline), Lsn(end)))
@@ -234,7 +246,10 @@ fn nobody_moves_the_primary_meanwhile() {
         by: String::new(),
     };
     let rejected = commit(&mut state, ask).expect_err("a restore is in progress");
-    assert!(rejected.to_string().contains("restore status"), "{rejected}");
+    assert!(
+        rejected.to_string().contains("restore status"),
+        "{rejected}"
+    );
 }
 
 #[test]

@@ -76,7 +76,11 @@ fn asks(fixture: &mut Look, number: u32, member: &str, kind: RequestKind) -> Req
     };
     assert_eq!(carries_out(fixture), Command::Step { id: roll(), step });
     match carries_out(fixture) {
-        Command::Ask { id, kind: actual, by } => {
+        Command::Ask {
+            id,
+            kind: actual,
+            by,
+        } => {
             assert_eq!(actual, kind);
             assert_eq!(by, "root@db1 (restart --pending)");
             id
@@ -108,7 +112,11 @@ fn standbys_first_then_a_switchover_and_the_end_tells_all() {
         let id = asks(&mut fixture, number, member, restart(member));
         // One member at a time, and it leaves the sync quorum first.
         carries_out_until_rule(&mut fixture);
-        ends(&mut fixture, id, well(&format!("restart of {member} completed")));
+        ends(
+            &mut fixture,
+            id,
+            well(&format!("restart of {member} completed")),
+        );
         waits(&mut fixture, member, &[]);
     }
     let to = Some(name("b"));
@@ -189,7 +197,9 @@ fn it_fails_with_the_words_of_what_failed_and_goes_no_further() {
         panic!("{outcome:?}")
     };
     assert!(
-        why.contains("still has a pending restart after being restarted: shared_buffers 128MB -> 1GB"),
+        why.contains(
+            "still has a pending restart after being restarted: shared_buffers 128MB -> 1GB"
+        ),
         "{why}"
     );
 }
@@ -288,11 +298,18 @@ fn what_is_lowered_the_primary_records_in_place_before_the_standbys() {
     let id = asks_to_lower(&mut fixture, 1);
     ends(&mut fixture, id, well("restarted a"));
     recorded(&mut fixture);
-    assert!(fixture.passes(), "the standbys have not replayed the new value yet");
+    assert!(
+        fixture.passes(),
+        "the standbys have not replayed the new value yet"
+    );
     for (number, member) in [(2, "b"), (3, "c")] {
         lowers(&mut fixture, member, false);
         let id = asks(&mut fixture, number, member, restart(member));
-        ends(&mut fixture, id, well(&format!("restart of {member} completed")));
+        ends(
+            &mut fixture,
+            id,
+            well(&format!("restart of {member} completed")),
+        );
         waits(&mut fixture, member, &[]);
     }
     let outcome = well("restarted a; restart of b completed; restart of c completed");

@@ -72,7 +72,14 @@ pub fn member_b(
     in_place: bool,
     reports: &BTreeMap<MemberName, Seen>,
 ) -> MemberVerdict {
-    healthy_b(state, postgres, space, in_place, reports, &Health::default())
+    healthy_b(
+        state,
+        postgres,
+        space,
+        in_place,
+        reports,
+        &Health::default(),
+    )
 }
 
 /// Like [`member_b`], with a given health report.
@@ -191,7 +198,10 @@ fn where_it_is_allowed_and_others_have_good_copies_the_old_one_goes_first() {
 #[test]
 fn the_last_good_copies_are_never_removed_first() {
     let state = without_b();
-    waits(&asked(&state, Some(&ROOM), true, false), "only one copy would remain");
+    waits(
+        &asked(&state, Some(&ROOM), true, false),
+        "only one copy would remain",
+    );
     // Sync quorum 1 includes b, which may be the only standby that acknowledged a commit.
     waits(
         &asked(&serving(), Some(&ROOM), true, true),
@@ -201,7 +211,10 @@ fn the_last_good_copies_are_never_removed_first() {
         even_in_place: true,
         ..ROOM
     };
-    waits(&asked(&state, Some(&hopeless), true, true), "would not fit even without");
+    waits(
+        &asked(&state, Some(&hopeless), true, true),
+        "would not fit even without",
+    );
 }
 
 /// Returns reports in which c streams, with its `clonefrom` tag and the epoch of the primary's last
@@ -327,7 +340,10 @@ fn a_copy_under_way_is_given_up_when_it_is_taken_back_or_another_one_is_insisted
     let why = given_up(&state, &me, &automatic(None)).expect("the clone is cancelled");
     assert_eq!(why, "superseded by a forced reinit from root@db1");
     assert_eq!(given_up(&state, &me, &automatic(Some(1))), None);
-    let (id, why) = (RequestId("second".to_owned()), "cancelled by operator".to_owned());
+    let (id, why) = (
+        RequestId("second".to_owned()),
+        "cancelled by operator".to_owned(),
+    );
     let outcome = RequestOutcome::Failed { why };
     done(&mut state, Command::End { id, outcome });
     assert_eq!(given_up(&state, &me, &automatic(None)), None);

@@ -123,7 +123,10 @@ fn an_older_rule_an_unconfirmed_one_and_one_of_a_reign_that_ended_are_not_set() 
     let mut server = Server::new();
     server.propose(2, 1, &["b"]);
     server.confirmed = Some(1);
-    assert!(rests(&server.step()), "the last renewal predates the proposal");
+    assert!(
+        rests(&server.step()),
+        "the last renewal predates the proposal"
+    );
     server.confirmed = None;
     assert!(rests(&server.step()));
     server.confirmed = Some(2);
@@ -186,9 +189,8 @@ fn a_members_name_without_its_slot_is_a_strangers() {
         pids: vec![66],
     };
     assert_eq!(server.step(), found);
-    server
-        .primary
-        .senders
-        .retain(|connection| connection.pid == 66 || connection.application_name != rogue.application_name);
+    server.primary.senders.retain(|connection| {
+        connection.pid == 66 || connection.application_name != rogue.application_name
+    });
     assert_eq!(server.step(), found);
 }

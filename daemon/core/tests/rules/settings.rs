@@ -65,8 +65,16 @@ fn only_what_is_named_changes_and_the_history_tells_who_and_why() {
         ]
     );
     let again = commit(&mut state, change(&[("mode", "strict", None)]));
-    assert_eq!(again, Ok(Applied::Unchanged), "a repeated change is not recorded");
-    assert_eq!(state.live_rules.len(), 1, "only the leader's decisions change the sync quorum");
+    assert_eq!(
+        again,
+        Ok(Applied::Unchanged),
+        "a repeated change is not recorded"
+    );
+    assert_eq!(
+        state.live_rules.len(),
+        1,
+        "only the leader's decisions change the sync quorum"
+    );
 }
 
 #[test]
@@ -137,7 +145,11 @@ fn what_is_set_for_a_member_counts_over_what_it_announces_and_can_be_taken_back(
     done(&mut fixture.state, change(&both));
     assert_eq!(fixture.state.sync_priority(&b), 0);
     done(&mut fixture.state, change(&[("nosync", "", Some("b"))]));
-    assert_eq!(fixture.state.sync_priority(&b), 1, "falls back to the configuration file");
+    assert_eq!(
+        fixture.state.sync_priority(&b),
+        1,
+        "falls back to the configuration file"
+    );
 }
 
 #[test]
@@ -156,7 +168,10 @@ fn a_member_that_is_set_to_nosync_leaves_the_rule_whatever_its_file_says() {
         },
     );
     fixture.proposes(&rule(2, 1, 1, &["c"]), "standby-leaves-rule");
-    done(&mut fixture.state, change(&[("nosync", "false", Some("b"))]));
+    done(
+        &mut fixture.state,
+        change(&[("nosync", "false", Some("b"))]),
+    );
     assert!(fixture.passes());
     let found: Confirming = fixture.asked(&[], confirming);
     assert_eq!(found.names().count(), 2);
@@ -208,7 +223,10 @@ fn a_standby_that_replays_late_on_purpose_confirms_nothing_and_is_never_promoted
     let tags = fixture.state.tags_of(&b);
     assert_eq!((tags.priority(), fixture.state.sync_priority(&b)), (0, 0));
     assert_eq!(tags.custom["apply_delay"], "4h");
-    let reason = fixture.state.never_promoted(&b).expect("a delayed standby is never promoted");
+    let reason = fixture
+        .state
+        .never_promoted(&b)
+        .expect("a delayed standby is never promoted");
     assert!(reason.contains("is a delayed standby"), "{reason}");
     let parameters = fixture.state.settings.parameters_of_member(&b);
     assert_eq!(parameters["recovery_min_apply_delay"], "4h");
@@ -228,5 +246,8 @@ fn a_standby_that_replays_late_on_purpose_confirms_nothing_and_is_never_promoted
         member: Some("b".to_owned()),
     };
     let (_, problems) = cluster_core::model::SettingsChange::read(&[assignment]);
-    assert!(problems[0].contains("invalid duration `soon`"), "{problems:?}");
+    assert!(
+        problems[0].contains("invalid duration `soon`"),
+        "{problems:?}"
+    );
 }

@@ -123,7 +123,11 @@ fn a_physical_slot_is_on_every_member_and_moves_with_the_primarys() {
     let plan = look(&state, Role::Standby, &has, &primary, &mut known);
     assert_eq!(plan.steps, [SlotStep::Advance("receiver".into(), Lsn(30))]);
     let plan = look(&state, Role::Primary, &has, &[], &mut known);
-    assert_eq!(plan.steps, [], "on the primary, the consumer advances the slot");
+    assert_eq!(
+        plan.steps,
+        [],
+        "on the primary, the consumer advances the slot"
+    );
 }
 
 #[test]
@@ -142,7 +146,11 @@ fn a_logical_slot_is_never_made_again_behind_its_consumers_back() {
     look(&state, Role::Standby, &[], &on_primary, &mut known);
     let plan = look(&state, Role::Primary, &[], &[], &mut known);
     assert_eq!(plan.steps, []);
-    assert!(trouble(&plan).contains("must resynchronize"), "{}", trouble(&plan));
+    assert!(
+        trouble(&plan).contains("must resynchronize"),
+        "{}",
+        trouble(&plan)
+    );
     // Removing the slot from the settings and adding it again, however quickly, is consent to
     // recreate it.
     let mut again = state.clone();
@@ -163,7 +171,13 @@ fn what_an_old_primary_has_left_makes_room_for_the_copy() {
     }];
     let plan = look(&state, Role::Standby, &[cdc(false)], &[], &mut known);
     assert_eq!(plan.steps, [], "this may be the only copy of the slot");
-    let plan = look(&state, Role::Standby, &[cdc(false)], &on_primary, &mut known);
+    let plan = look(
+        &state,
+        Role::Standby,
+        &[cdc(false)],
+        &on_primary,
+        &mut known,
+    );
     assert_eq!(plan.steps, [SlotStep::Drop("cdc".into())]);
     let plan = look(&state, Role::Standby, &[cdc(true)], &on_primary, &mut known);
     assert_eq!((plan.steps.len(), trouble(&plan)), (0, ""));
@@ -316,7 +330,10 @@ fn a_copy_counts_once_it_holds_what_its_consumer_would_need() {
     };
     let mut copying = Copying::new();
     assert!(!counts(&mut copying, &copy(20, 700, false)), "no snapshot");
-    assert!(!counts(&mut copying, &copy(20, 699, true)), "catalog_xmin is too old");
+    assert!(
+        !counts(&mut copying, &copy(20, 699, true)),
+        "catalog_xmin is too old"
+    );
     assert!(counts(&mut copying, &copy(20, 700, true)));
     // The rows that the primary's slot needs later have been retained for this copy all along.
     copying.primary[0].catalog_xmin = Some(800);
@@ -337,7 +354,11 @@ fn a_slot_of_an_old_primary_that_is_ahead_goes_when_that_lasts() {
     let mut copying = Copying::new();
     let ahead = copy(30, 700, true);
     for _ in 0..4 {
-        assert_eq!(copying.look(&ahead).steps, [], "the primary's reports may lag");
+        assert_eq!(
+            copying.look(&ahead).steps,
+            [],
+            "the primary's reports may lag"
+        );
     }
     let plan = copying.look(&ahead);
     assert_eq!(plan.steps, [SlotStep::Drop("cdc".to_owned())]);

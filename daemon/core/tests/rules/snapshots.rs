@@ -117,7 +117,10 @@ fn who_was_not_heard_is_missing_and_the_rest_is_complete() {
         word(&state, 1, "a"),
         (PartStatus::Missing, Some("gone".to_owned()))
     );
-    assert!(commit(&mut state, gone).is_err(), "the file is already lost");
+    assert!(
+        commit(&mut state, gone).is_err(),
+        "the file is already lost"
+    );
     let late = commit(&mut state, part(1, "c"));
     assert!(matches!(late, Err(Rejected::Refused(_))), "{late:?}");
 }
@@ -127,7 +130,10 @@ fn one_at_a_time_and_only_under_a_primary() {
     let mut state = serving();
     done(&mut state, begin(1, "b"));
     let second = commit(&mut state, begin(2, "c")).expect_err("a snapshot is already open");
-    assert!(second.to_string().contains("only one can run at a time"), "{second}");
+    assert!(
+        second.to_string().contains("only one can run at a time"),
+        "{second}"
+    );
     done(&mut state, void(1));
     assert_eq!(word(&state, 1, "b").0, PartStatus::Failed);
     done(&mut state, begin(2, "c"));
@@ -209,7 +215,11 @@ fn a_silent_taker_voids_its_snapshot_after_a_while_and_not_before() {
     assert_eq!(reason, Reason::SnapshotVoid(name("b")));
     done(&mut state, *command);
     assert_eq!(word(&state, 1, "c").0, PartStatus::Failed);
-    assert_eq!(decide(&state, SILENCE_LIMIT), Verdict::Pass, "the snapshot has ended");
+    assert_eq!(
+        decide(&state, SILENCE_LIMIT),
+        Verdict::Pass,
+        "the snapshot has ended"
+    );
 }
 
 fn restored(member: &str, settings: Settings) -> Command {
@@ -256,7 +266,11 @@ fn settings_of_a_snapshot_come_back_as_far_as_they_fit() {
         commit(&mut state, restored("a", settings)),
         Ok(Applied::Unchanged)
     );
-    assert_eq!(state.epoch(), Epoch::NONE, "the snapshot's epoch is not restored");
+    assert_eq!(
+        state.epoch(),
+        Epoch::NONE,
+        "the snapshot's epoch is not restored"
+    );
     let data = Command::Initialized {
         member: name("a"),
         system_identifier: 7,

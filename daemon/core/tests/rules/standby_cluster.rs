@@ -100,7 +100,11 @@ fn one_streams_from_the_other_cluster_and_the_others_from_it() {
 fn another_one_leads_when_the_leader_is_lost_and_nobody_is_promoted() {
     let state = following();
     let mut fixture = look(&state);
-    assert_eq!(fixture.verdict().0, Verdict::Pass, "a standby cluster promotes no member");
+    assert_eq!(
+        fixture.verdict().0,
+        Verdict::Pass,
+        "a standby cluster promotes no member"
+    );
     if let Some(a) = fixture.reports.get_mut(&name("a")) {
         a.age = Duration::from_secs(10);
     }
@@ -151,7 +155,11 @@ fn nobody_is_primary_before_it_ends_and_then_the_ledger_begins_where_they_are() 
     assert_eq!(state.standby_leader, None);
     assert!(commit(&mut state, Command::BeginOn { timeline }).is_err());
     let result = commit(&mut state, set("db1:5432"));
-    assert_eq!(result, Ok(Applied::Changed), "the cluster can be demoted again");
+    assert_eq!(
+        result,
+        Ok(Applied::Changed),
+        "the cluster can be demoted again"
+    );
 }
 
 /// A stopped server's control file has the timeline of its last checkpoint. In a cluster restored
@@ -227,7 +235,11 @@ fn a_cluster_with_a_primary_ends_it_and_forgets_what_counted_once_it_streams() {
         panic!("{:?}", fixture.verdict());
     };
     done(&mut state, *command);
-    assert_eq!(state.standby_leader, Some(name("a")), "no member is ahead of a");
+    assert_eq!(
+        state.standby_leader,
+        Some(name("a")),
+        "no member is ahead of a"
+    );
     // Until it streams, the demotion can be reverted, so the sync quorum stays live.
     fixture.state = state.clone();
     assert_eq!(fixture.verdict().0, Verdict::Pass);

@@ -61,8 +61,13 @@ fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
     fixture.report("a").postgres = PostgresStatus::Primary(last_status);
     let refused = fixture.asked(&[], |view| assess(view).refused);
     let reason = refused.iter().find(|(member, _)| *member == name("b"));
-    let reason = reason.map(|(_, reason)| reason.as_str()).unwrap_or_default();
-    assert!(reason.contains("bytes behind; maximum_lag_on_failover"), "{refused:?}");
+    let reason = reason
+        .map(|(_, reason)| reason.as_str())
+        .unwrap_or_default();
+    assert!(
+        reason.contains("bytes behind; maximum_lag_on_failover"),
+        "{refused:?}"
+    );
     assert!(matches!(fixture.verdict().0, Verdict::Wait(_)));
 }
 
@@ -70,7 +75,13 @@ fn in_async_one_that_lacks_more_than_the_limit_is_never_chosen() {
 fn after_three_failovers_in_a_row_a_silent_primary_gets_its_whole_lease() {
     let fixture = Look::new();
     let ask = |grants: &[Duration], silent_for: Duration| {
-        let view = ClusterView::settled(NodeId(1), &fixture.state, &fixture.reports, &[], &fixture.ages);
+        let view = ClusterView::settled(
+            NodeId(1),
+            &fixture.state,
+            &fixture.reports,
+            &[],
+            &fixture.ages,
+        );
         let view = ClusterView {
             recent_grants: grants,
             base_age: silent_for,
@@ -84,7 +95,8 @@ fn after_three_failovers_in_a_row_a_silent_primary_gets_its_whole_lease() {
     };
     let minute = Duration::from_secs(60);
     let lease = fixture.asked(&[], |view| view.times.lease);
-    let suspicious = fixture.asked(&[], |view| view.times.suspect_after()) + Duration::from_millis(1);
+    let suspicious =
+        fixture.asked(&[], |view| view.times.suspect_after()) + Duration::from_millis(1);
     assert_eq!(ask(&[minute; 2], suspicious), "primary-silent");
     assert_eq!(ask(&[minute; 3], suspicious), "flapping");
     assert_eq!(ask(&[minute; 3], lease), "flapping");

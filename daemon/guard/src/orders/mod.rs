@@ -142,7 +142,11 @@ impl Guard {
             self.watchdog.feed();
         }
         if before.is_none() {
-            log_line!("process set {}: armed for epoch {}", armed.set_id, armed.epoch);
+            log_line!(
+                "process set {}: armed for epoch {}",
+                armed.set_id,
+                armed.epoch
+            );
         }
         Ok(Answer::Armed(armed))
     }
@@ -179,7 +183,10 @@ impl Guard {
     }
 
     fn hasten(&mut self, set_id: u64, pid: i32) -> Result<Answer, Refusal> {
-        let postmaster = self.current_set(set_id)?.postmaster.map(|process| process.pid);
+        let postmaster = self
+            .current_set(set_id)?
+            .postmaster
+            .map(|process| process.pid);
         let parent = processes::read(pid).map(|process| process.parent);
         if parent.is_none() || parent != postmaster {
             let message = format!("process {pid} is not a child of the postmaster");

@@ -14,7 +14,10 @@ use crate::sys::{self, ChildPlan};
 use super::refuse;
 
 impl Guard {
-    pub(super) fn start_postmaster(&mut self, request: &StartPostmaster) -> Result<Answer, Refusal> {
+    pub(super) fn start_postmaster(
+        &mut self,
+        request: &StartPostmaster,
+    ) -> Result<Answer, Refusal> {
         self.refuse_start_now()?;
         let directory = self.checked_directory(request)?;
         if let Err(message) = self
@@ -34,7 +37,10 @@ impl Guard {
                     .chain(&scan.of_tools)
                     .map(|process| process.pid.to_string())
                     .collect();
-                let message = format!("PostgreSQL processes are still running in the data directory: {}", pids.join(", "));
+                let message = format!(
+                    "PostgreSQL processes are still running in the data directory: {}",
+                    pids.join(", ")
+                );
                 return refuse(RefusalCode::SetNotEmpty, message);
             }
             Err(error) => {

@@ -62,11 +62,6 @@ impl Guard {
             own: scan.own.len(),
             foreign: foreign.clone(),
         });
-        (
-            scan.own.len(),
-            is_quiet && scan.is_empty(),
-            None,
-            foreign,
-        )
+        (scan.own.len(), is_quiet && scan.is_empty(), None, foreign)
     }
 }

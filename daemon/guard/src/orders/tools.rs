@@ -45,7 +45,10 @@ impl Guard {
         let pid = plan
             .and_then(|plan| sys::start_child(&plan, procs))
             .map_err(|error| failed(format!("could not fork: {error}")))?;
-        log_line!("tool {id}: started {} as pid {pid}", request.program.display());
+        log_line!(
+            "tool {id}: started {} as pid {pid}",
+            request.program.display()
+        );
         let started_ns = clock::boottime_ns();
         let status = ToolStatus {
             id,

@@ -138,7 +138,12 @@ impl TestGuard {
         Self::start_with(scratch, data, cgroup, &[])
     }
 
-    pub fn start_with(scratch: &Scratch, data: &Path, cgroup: &'static str, extra_args: &[&str]) -> Self {
+    pub fn start_with(
+        scratch: &Scratch,
+        data: &Path,
+        cgroup: &'static str,
+        extra_args: &[&str],
+    ) -> Self {
         let socket = scratch.path("guard.sock");
         let log = scratch.path("guard.log");
         let file = File::options()

@@ -24,7 +24,10 @@ pub(super) fn add(local_status: &Board, params: v1::AddMemberRequest) -> Result<
         let message = format!("{} is not a member of any cluster", local_status.me);
         return Err(Status::unavailable(message));
     }
-    let joiner = local_status.joiners.iter().find(|joiner| joiner.name == member);
+    let joiner = local_status
+        .joiners
+        .iter()
+        .find(|joiner| joiner.name == member);
     let (peer, kind) = match joiner {
         _ if !params.peer.is_empty() && params.is_witness => (params.peer, MemberKind::Witness),
         _ if !params.peer.is_empty() => (params.peer, MemberKind::Database),
@@ -63,7 +66,10 @@ pub(super) fn remove(
 ) -> Result<Wanted, Status> {
     let member = wire::member_name("member", &params.member).map_err(invalid)?;
     let all = topology::members(local_status, now);
-    if all.iter().any(|facts| *facts.name == member && facts.is_fresh) {
+    if all
+        .iter()
+        .any(|facts| *facts.name == member && facts.is_fresh)
+    {
         return Err(Status::failed_precondition(format!(
             "{member} is still running; stop it on its host first (`clusterctl local leave`, \
              then `systemctl disable --now clusterd clusterd-guard`)"

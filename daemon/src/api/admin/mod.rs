@@ -19,13 +19,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::asks::{Asks, new_request_id};
-use super::settings::Wish;
-use super::topology::{self, DsnRole};
 use super::backup_control::BackupControl;
 use super::local_control::{Collected, LocalControl};
-use super::{
-    documents, explain, objectives, settings, status,
-};
+use super::settings::Wish;
+use super::topology::{self, DsnRole};
+use super::{documents, explain, objectives, settings, status};
 use crate::board::{Foresight, LeaseView, TrySettings};
 use crate::secret::AdminToken;
 use crate::wire;
@@ -87,7 +85,8 @@ impl AdminService {
         &self,
         membership_change: members::Wanted,
     ) -> Result<Response<v1::ChangeReply>, Status> {
-        self.change(membership_change.command, membership_change.dry_run).await?;
+        self.change(membership_change.command, membership_change.dry_run)
+            .await?;
         Ok(changed(membership_change.text))
     }
 }
@@ -133,7 +132,11 @@ impl v1::admin_server::Admin for AdminService {
             let status = status::of(&local_status, self.lease.as_ref(), self.foresight.as_ref());
             let member = status.members.iter().find(|member| member.name == name);
             let Some(member) = member else {
-                let known: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
+                let known: Vec<&str> = status
+                    .members
+                    .iter()
+                    .map(|member| member.name.as_str())
+                    .collect();
                 return Err(Status::failed_precondition(format!(
                     "member {name} does not exist (members: {})",
                     known.join(", ")
@@ -353,7 +356,9 @@ impl v1::admin_server::Admin for AdminService {
         self.authorize(&request)?;
         let v1::ResumeRequest { by, dry_run } = request.into_inner();
         self.change(Command::Resume { by }, dry_run).await?;
-        Ok(changed("the cluster is resumed: automatic actions are enabled"))
+        Ok(changed(
+            "the cluster is resumed: automatic actions are enabled",
+        ))
     }
 
     async fn add_member(
@@ -371,7 +376,8 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
         let local_status = self.asks.board();
-        let membership_change = members::remove(&local_status, self.lease.now(), request.into_inner())?;
+        let membership_change =
+            members::remove(&local_status, self.lease.now(), request.into_inner())?;
         self.change_members(membership_change).await
     }
 
@@ -380,7 +386,8 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::ReplaceMemberRequest>,
     ) -> Result<Response<v1::ChangeReply>, Status> {
         self.authorize(&request)?;
-        let membership_change = members::replace(&self.asks.board(), self.lease.now(), request.into_inner())?;
+        let membership_change =
+            members::replace(&self.asks.board(), self.lease.now(), request.into_inner())?;
         self.change_members(membership_change).await
     }
 
@@ -462,7 +469,11 @@ impl v1::admin_server::Admin for AdminService {
         let Some(backups) = self.backups.clone() else {
             return Err(Status::failed_precondition(NO_REPOSITORY));
         };
-        Ok(Response::new(Box::pin(backups::take(backups, by, backup_type))))
+        Ok(Response::new(Box::pin(backups::take(
+            backups,
+            by,
+            backup_type,
+        ))))
     }
 
     async fn list_backups(

@@ -67,7 +67,9 @@ impl Http {
         };
         match settings::carry_out(&self.asks, &planned, "HTTP API").await {
             Ok(()) => configured(&planned.next, self.asks.board().state.settings_revision()),
-            Err(ProposeError::Rejected(rejection @ Rejected::SettingsMoved { .. })) => moved(&rejection),
+            Err(ProposeError::Rejected(rejection @ Rejected::SettingsMoved { .. })) => {
+                moved(&rejection)
+            }
             Err(ProposeError::Rejected(rejection)) => bad_request(vec![rejection.to_string()]),
             Err(error) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         }

@@ -205,7 +205,10 @@ impl Http {
             "config" if local_status.state.identity.is_none() => {
                 Answer::text(StatusCode::BAD_GATEWAY, "the cluster has not formed yet")
             }
-            "config" => configured(&local_status.state.settings, local_status.state.settings_revision()),
+            "config" => configured(
+                &local_status.state.settings,
+                local_status.state.settings_revision(),
+            ),
             "history" => Answer::json(StatusCode::OK, &documents::history(local_status)),
             "dsn" => dsn(local_status, lease, &query),
             "metrics" => Answer {
@@ -217,9 +220,7 @@ impl Http {
                 let limit = local_status.state.settings.maximum_lag_on_failover_bytes;
                 Answer::code_alone(Health::of(local_status, lease).is_ready(&query, limit))
             }
-            "failsafe" => {
-                Answer::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported")
-            }
+            "failsafe" => Answer::text(StatusCode::BAD_GATEWAY, "failsafe mode is not supported"),
             _ => {
                 let is_ok = Health::of(local_status, lease).is_ok(request.uri().path(), &query);
                 let reply = Answer::code_alone(is_ok);

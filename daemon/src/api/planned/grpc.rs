@@ -55,7 +55,10 @@ fn restart(params: &v1::ScheduledRestart, problems: &mut Vec<String>) -> Option<
     if role.is_none() && !params.role.is_empty() {
         let names = Role::ALL.map(Role::word);
         let role = &params.role;
-        problems.push(format!("role: invalid value `{role}`, expected one of {}", names.join(", ")));
+        problems.push(format!(
+            "role: invalid value `{role}`, expected one of {}",
+            names.join(", ")
+        ));
     }
     let mut older_than = None;
     if !params.older_than.is_empty() {
@@ -99,13 +102,19 @@ impl PlannedService {
                 Some(report) => {
                     let unmet = cluster_core::decide::schedules::unmet(report, conditions);
                     let conditions_unmet = unmet.into_iter();
-                    let mut notes: Vec<String> =
-                        conditions_unmet.map(|reason| format!("{member} currently {reason}")).collect();
+                    let mut notes: Vec<String> = conditions_unmet
+                        .map(|reason| format!("{member} currently {reason}"))
+                        .collect();
                     let kind = RequestKind::Restart {
                         member: member.clone(),
                     };
                     let now = self.lease.now();
-                    notes.extend(status::notes(local_status, now, self.foresight.as_ref(), &kind));
+                    notes.extend(status::notes(
+                        local_status,
+                        now,
+                        self.foresight.as_ref(),
+                        &kind,
+                    ));
                     notes
                 }
             },
@@ -204,10 +213,14 @@ impl v1::planned_server::Planned for PlannedService {
             Some(v1::unschedule_request::What::Switchover(true)) => Slot::Switchover,
             Some(v1::unschedule_request::What::RestartOf(member)) => {
                 let member = wire::member_name("restart_of", &member);
-                Slot::Restart(member.map_err(|rejection| Status::invalid_argument(rejection.to_string()))?)
+                Slot::Restart(
+                    member.map_err(|rejection| Status::invalid_argument(rejection.to_string()))?,
+                )
             }
             Some(v1::unschedule_request::What::Switchover(false)) | None => {
-                return Err(Status::invalid_argument("what: a switchover or restart is required"));
+                return Err(Status::invalid_argument(
+                    "what: a switchover or restart is required",
+                ));
             }
         };
         let schedule = known(&self.asks.board(), &slot).map(wire::schedule);
@@ -217,10 +230,13 @@ impl v1::planned_server::Planned for PlannedService {
             let result = self.asks.rehearse(command);
             result.map_err(|rejection| Status::not_found(rejection.to_string()))?;
         } else {
-            self.asks.propose(command).await.map_err(|rejection| match rejection {
-                ProposeError::Rejected(rejection) => Status::not_found(rejection.to_string()),
-                error => not_proposed(error),
-            })?;
+            self.asks
+                .propose(command)
+                .await
+                .map_err(|rejection| match rejection {
+                    ProposeError::Rejected(rejection) => Status::not_found(rejection.to_string()),
+                    error => not_proposed(error),
+                })?;
         }
         Ok(Response::new(v1::UnscheduleReply { schedule }))
     }

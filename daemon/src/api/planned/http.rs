@@ -88,13 +88,18 @@ pub(in crate::api) async fn switchover(
     }
     problems.check()?;
     let Some(due) = due else {
-        return Err(refused(StatusCode::UNPROCESSABLE_ENTITY, "the scheduled time is missing"));
+        return Err(refused(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "the scheduled time is missing",
+        ));
     };
     let work = Work::Switchover { from, to };
     let command = command(new_request_id(), work, due, true, BY);
     match cluster.propose(command).await {
         Ok(()) => Ok(refused(StatusCode::ACCEPTED, "Switchover scheduled")),
-        Err(ProposeError::Rejected(rejection)) => Err((StatusCode::PRECONDITION_FAILED, rejection.to_string())),
+        Err(ProposeError::Rejected(rejection)) => {
+            Err((StatusCode::PRECONDITION_FAILED, rejection.to_string()))
+        }
         Err(error) => Err(not_proposed("Switchover", &error)),
     }
 }
@@ -121,7 +126,10 @@ pub(in crate::api) async fn restart(
     let due = time(at, "restart", &mut problems);
     problems.check()?;
     let Some(due) = due else {
-        return Err(refused(StatusCode::UNPROCESSABLE_ENTITY, "the scheduled time is missing"));
+        return Err(refused(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "the scheduled time is missing",
+        ));
     };
     let member = local_status.me.clone();
     let work = bound(&local_status, Work::Restart { member, conditions });

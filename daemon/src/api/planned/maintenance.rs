@@ -82,7 +82,11 @@ async fn carry_out(cluster: &Asks, command: Command, dry_run: bool) -> Result<()
             .map(drop)
             .map_err(|error| Status::failed_precondition(error.to_string()));
     }
-    cluster.propose(command).await.map(drop).map_err(not_proposed)
+    cluster
+        .propose(command)
+        .await
+        .map(drop)
+        .map_err(not_proposed)
 }
 
 fn reply(member: &MemberName, maintenance: &Maintenance) -> v1::MaintenanceReply {

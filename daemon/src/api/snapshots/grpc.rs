@@ -47,7 +47,9 @@ fn message(local_status: &Board, id: &SnapshotId, snapshot: &Snapshot) -> v1::Sn
         }
     });
     let taker = local_status.state.members.get(&snapshot.taker);
-    let taker = taker.map(|member| member.addresses.clone()).unwrap_or_default();
+    let taker = taker
+        .map(|member| member.addresses.clone())
+        .unwrap_or_default();
     v1::Snapshot {
         id: id.to_string(),
         status: status.word().to_owned(),
@@ -146,7 +148,9 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
                 )));
             }
         };
-        let failed = |error: std::io::Error| Status::data_loss(format!("could not read snapshot {id}: {error}"));
+        let failed = |error: std::io::Error| {
+            Status::data_loss(format!("could not read snapshot {id}: {error}"))
+        };
         let content = read(&self.shelf, &id, bytes).await.map_err(failed)?;
         let chunks = content.map(|chunk| match chunk {
             Ok(data) => Ok(v1::SnapshotChunk {

@@ -50,7 +50,11 @@ fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
 
 impl Http {
     /// Handles all paths under `/snapshot`.
-    pub(in crate::api) async fn snapshot(&self, local_status: &Board, request: Request) -> Response {
+    pub(in crate::api) async fn snapshot(
+        &self,
+        local_status: &Board,
+        request: Request,
+    ) -> Response {
         let epoch = local_status.state.epoch().0;
         let path = request.uri().path().trim_matches('/').to_owned();
         let name = path.strip_prefix("snapshot").unwrap_or_default();
@@ -90,7 +94,14 @@ impl Http {
             Ok(snapshot_request) => snapshot_request,
             Err(problems) => return bad_request(problems),
         };
-        match begin(&self.asks, &self.snapshots, self.lease.now(), snapshot_request).await {
+        match begin(
+            &self.asks,
+            &self.snapshots,
+            self.lease.now(),
+            snapshot_request,
+        )
+        .await
+        {
             Ok((id, snapshot)) => Answer::json(StatusCode::OK, &document(&id, &snapshot)),
             Err(Refused::Wish(problems)) => bad_request(problems),
             Err(Refused::Now(reason)) => Answer::text(StatusCode::PRECONDITION_FAILED, reason),
@@ -103,14 +114,22 @@ impl Http {
         }
     }
 
-    async fn file(&self, local_status: &Board, id: &str, is_head: bool) -> Result<Response, Answer> {
+    async fn file(
+        &self,
+        local_status: &Board,
+        id: &str,
+        is_head: bool,
+    ) -> Result<Response, Answer> {
         let missing = |reason: String| Answer::text(StatusCode::NOT_FOUND, reason);
         let id: SnapshotId = id
             .parse()
             .map_err(|error: cluster_core::model::ids::BadName| missing(error.to_string()))?;
         let mut response = Response::new(Body::empty());
         let headers = response.headers_mut();
-        headers.insert(EPOCH_HEADER, HeaderValue::from(local_status.state.epoch().0));
+        headers.insert(
+            EPOCH_HEADER,
+            HeaderValue::from(local_status.state.epoch().0),
+        );
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         let bytes = match here(local_status, &id) {
             Ok(bytes) => bytes,
@@ -119,7 +138,9 @@ impl Http {
                 let scheme = if self.is_https { "https" } else { "http" };
                 let location = format!("{scheme}://{address}/snapshot/{id}.tar");
                 let location = HeaderValue::try_from(location).map_err(|_| {
-                    missing("the member that stores the snapshot has no valid HTTP address".to_owned())
+                    missing(
+                        "the member that stores the snapshot has no valid HTTP address".to_owned(),
+                    )
                 })?;
                 headers.insert(header::LOCATION, location);
                 *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
@@ -148,7 +169,10 @@ impl Http {
 fn catalogue(local_status: &Board) -> Answer {
     let mut all: Vec<_> = local_status.state.snapshots.iter().collect();
     all.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.index));
-    let all: Vec<Value> = all.into_iter().map(|(id, snapshot)| document(id, snapshot)).collect();
+    let all: Vec<Value> = all
+        .into_iter()
+        .map(|(id, snapshot)| document(id, snapshot))
+        .collect();
     Answer::json(StatusCode::OK, &Value::from(all))
 }
 
@@ -191,7 +215,9 @@ fn wish(body: &[u8]) -> Result<Wish, Vec<String>> {
             ("member" | "plain" | "recipients", other) => {
                 problems.push(format!("{key}: invalid value {other}"));
             }
-            _ => problems.push(format!("{key}: unknown key, expected member, recipients or plain")),
+            _ => problems.push(format!(
+                "{key}: unknown key, expected member, recipients or plain"
+            )),
         }
     }
     match problems.is_empty() {

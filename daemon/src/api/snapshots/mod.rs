@@ -91,7 +91,8 @@ pub async fn begin(
     cluster.propose(command).await.map_err(Refused::Propose)?;
     // The leader has applied the command; wait until this member has too.
     let mut local_status = cluster.receiver();
-    let applied = local_status.wait_for(|local_status| local_status.state.snapshots.contains_key(&id));
+    let applied =
+        local_status.wait_for(|local_status| local_status.state.snapshots.contains_key(&id));
     let applied = tokio::time::timeout(super::asks::PROPOSE_LIMIT, applied).await;
     let local_status = match applied {
         Ok(Ok(local_status)) => Arc::clone(&local_status),
@@ -152,7 +153,9 @@ pub fn here(local_status: &Board, id: &SnapshotId) -> Result<u64, NoFile> {
     };
     let Some(file) = snapshot.file() else {
         let (status, reason) = snapshot.status();
-        let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = reason
+            .map(|reason| format!(": {reason}"))
+            .unwrap_or_default();
         let text = format!("snapshot {id} is {}{reason}", status.word());
         return Err(NoFile::None(text));
     };

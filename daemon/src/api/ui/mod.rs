@@ -61,10 +61,16 @@ pub fn state(
         let step = request.step();
         step != v1::RequestStep::Done && step != v1::RequestStep::Failed
     };
-    let members = cluster_status.members.iter().map(|member_status| member(&cluster_status, member_status));
+    let members = cluster_status
+        .members
+        .iter()
+        .map(|member_status| member(&cluster_status, member_status));
     let prediction = foresight.explain(local_status);
     let can_fail_over = prediction.first().is_some_and(|(code, _)| code == CHOSEN);
-    let mut eligible = cluster_status.candidates.iter().filter(|candidate| candidate.is_eligible);
+    let mut eligible = cluster_status
+        .candidates
+        .iter()
+        .filter(|candidate| candidate.is_eligible);
     let successor = eligible.next().filter(|_| can_fail_over);
     let events = events::newest(&local_status.state, EVENTS);
     json!({
@@ -195,7 +201,10 @@ fn durability(cluster_status: &v1::Status) -> Value {
 /// Returns the state of the member that archives WAL. Error messages are shown only by `clusterctl
 /// status`.
 fn archive(cluster_status: &v1::Status) -> Option<Value> {
-    let archive = cluster_status.members.iter().find_map(|member_status| member_status.archive.as_ref())?;
+    let archive = cluster_status
+        .members
+        .iter()
+        .find_map(|member_status| member_status.archive.as_ref())?;
     Some(json!({
         "recoverable_unix_ms": archive.recoverable_unix_ms,
         "waiting": archive.waiting,

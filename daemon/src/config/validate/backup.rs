@@ -43,7 +43,10 @@ impl Check<'_> {
         let piece = table.piece_size.as_deref().map(|text| {
             let bytes = self.bytes("backup.piece_size", text);
             if (1..SMALLEST_PIECE).contains(&bytes) {
-                self.problem("backup.piece_size", format!("`{text}` is too small (at least 1MB)"));
+                self.problem(
+                    "backup.piece_size",
+                    format!("`{text}` is too small (at least 1MB)"),
+                );
             }
             bytes.max(SMALLEST_PIECE)
         });
@@ -62,7 +65,10 @@ impl Check<'_> {
         let audit_interval = self.duration("backup.audit_interval", &table.audit_interval);
         let stream_interval = self.duration("backup.stream_interval", &table.stream_interval);
         if !stream_interval.is_zero() && !STREAM_INTERVALS.contains(&stream_interval) {
-            let text = format!("`{}` is out of range (0, or 50ms to 1min)", table.stream_interval);
+            let text = format!(
+                "`{}` is out of range (0, or 50ms to 1min)",
+                table.stream_interval
+            );
             self.problem("backup.stream_interval", text);
         }
         BackupConfig {
@@ -155,8 +161,10 @@ impl Check<'_> {
             ),
         ] {
             if is_given {
-                let text = format!("not supported with pgBackRest (remove it and see {pgbackrest_option} in the pgBackRest \
-                 configuration)");
+                let text = format!(
+                    "not supported with pgBackRest (remove it and see {pgbackrest_option} in the pgBackRest \
+                 configuration)"
+                );
                 self.problem(&format!("backup.{key}"), text);
             }
         }
@@ -188,7 +196,10 @@ impl Check<'_> {
         let key = format!("{table}.interval");
         let interval = self.duration(&key, &copy.interval);
         if interval < SHORTEST_COPY_INTERVAL {
-            self.problem(&key, format!("`{}` is too short (at least 1s)", copy.interval));
+            self.problem(
+                &key,
+                format!("`{}` is too short (at least 1s)", copy.interval),
+            );
         }
         CopyConfig {
             repository: copy.repository.clone(),

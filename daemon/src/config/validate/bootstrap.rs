@@ -34,7 +34,10 @@ impl Check<'_> {
         backup: Option<&BackupTable>,
     ) -> BootstrapConfig {
         if kind == MemberKind::Witness && *table != BootstrapTable::default() {
-            self.problem("bootstrap", "a witness has no data directory to bootstrap (remove this table)");
+            self.problem(
+                "bootstrap",
+                "a witness has no data directory to bootstrap (remove this table)",
+            );
         }
         for option in &table.initdb_options {
             let name = option.split_once('=').map(|(name, _)| name);
@@ -88,7 +91,11 @@ impl Check<'_> {
     }
 
     /// Builds the command line that bootstraps from a backup.
-    fn restore(&mut self, table: &BootstrapRestoreTable, backup: Option<&BackupTable>) -> Vec<String> {
+    fn restore(
+        &mut self,
+        table: &BootstrapRestoreTable,
+        backup: Option<&BackupTable>,
+    ) -> Vec<String> {
         let location = &table.repository;
         self.repository("bootstrap.restore", location, table.credentials.as_deref());
         if backup.is_some_and(|backup| is_same_place(&backup.repository, location)) {
@@ -127,7 +134,10 @@ impl Check<'_> {
             ("--repository", Some(location.clone())),
             ("--credentials", file(&table.credentials)),
             ("--identity", file(&table.identity)),
-            ("--database", table.database.map(|identifier| identifier.to_string())),
+            (
+                "--database",
+                table.database.map(|identifier| identifier.to_string()),
+            ),
             ("--backup", table.backup.clone()),
         ];
         let mut command = vec![

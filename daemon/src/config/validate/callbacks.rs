@@ -66,7 +66,10 @@ impl Check<'_> {
     ) -> CallbackProgram {
         let key = format!("callbacks.{name}.command");
         match table.command.first() {
-            None => self.problem(&key, "empty (expected a list: the executable, then its arguments)"),
+            None => self.problem(
+                &key,
+                "empty (expected a list: the executable, then its arguments)",
+            ),
             Some(program) => {
                 if let Some(problem) = no_program(Path::new(program)) {
                     self.problem(&key, problem);

@@ -25,7 +25,8 @@ impl Check<'_> {
         if let Some(method) = &table.clone_compression
             && !["gzip", "lz4", "zstd"].contains(&method.as_str())
         {
-            let text = format!("unknown compression method `{method}` (expected gzip, lz4 or zstd)");
+            let text =
+                format!("unknown compression method `{method}` (expected gzip, lz4 or zstd)");
             self.problem("postgres.clone_compression", text);
         }
         let methods: Vec<&str> = table.clone_methods.iter().map(String::as_str).collect();
@@ -49,8 +50,7 @@ impl Check<'_> {
             }
         };
         if by_command == table.clone_command.is_empty() {
-            let text =
-                "must be set if and only if postgres.clone_methods includes \"command\"";
+            let text = "must be set if and only if postgres.clone_methods includes \"command\"";
             self.problem("postgres.clone_command", text);
         }
         from_backup
@@ -67,10 +67,7 @@ impl Check<'_> {
                     false => (*name).to_owned(),
                 };
                 let all: Vec<String> = CLONE_OPTIONS.iter().map(shown).collect();
-                let text = format!(
-                    "`{option}` is not allowed (allowed: {})",
-                    all.join(", ")
-                );
+                let text = format!("`{option}` is not allowed (allowed: {})", all.join(", "));
                 self.problem("postgres.clone_options", text);
             }
         }
@@ -91,7 +88,10 @@ impl Check<'_> {
                 self.problem(key, text);
             }
             if !taken.insert(destination) {
-                let text = format!("{} is listed twice (each tablespace needs its own directory)", destination.display());
+                let text = format!(
+                    "{} is listed twice (each tablespace needs its own directory)",
+                    destination.display()
+                );
                 self.problem(key, text);
             }
         }

@@ -24,14 +24,19 @@ impl Check<'_> {
         if let Some(socket) = &table.socket
             && !socket.is_absolute()
         {
-            self.problem("guard.socket", "the path is relative (use an absolute path)");
+            self.problem(
+                "guard.socket",
+                "the path is relative (use an absolute path)",
+            );
         }
         let cgroup = match table.cgroup.as_str() {
             "auto" => CgroupConfig::Auto,
             "none" => CgroupConfig::None,
             path => {
                 if !Path::new(path).join("cgroup.procs").exists() {
-                    let text = format!("{path} is not a cgroup v2 directory (expected auto, none or a path)");
+                    let text = format!(
+                        "{path} is not a cgroup v2 directory (expected auto, none or a path)"
+                    );
                     self.problem("guard.cgroup", text);
                 }
                 CgroupConfig::Below(path.into())
@@ -53,7 +58,10 @@ impl Check<'_> {
         }
         let watchdog_timeout = self.duration("guard.watchdog_timeout", &table.watchdog_timeout);
         if watchdog_timeout.subsec_nanos() != 0 {
-            self.problem("guard.watchdog_timeout", "must be a whole number of seconds");
+            self.problem(
+                "guard.watchdog_timeout",
+                "must be a whole number of seconds",
+            );
         }
         GuardConfig {
             started_by,

@@ -66,7 +66,10 @@ impl Check<'_> {
         }
         members.sort_by(|a, b| a.name.cmp(&b.name));
         match members.iter().find(|member| member.name == *name) {
-            None => self.problem("members", format!("this member (`{name}`) is missing from the list")),
+            None => self.problem(
+                "members",
+                format!("this member (`{name}`) is missing from the list"),
+            ),
             Some(own) if own.kind != kind => {
                 self.problem("kind", "differs from this member's entry in members");
             }

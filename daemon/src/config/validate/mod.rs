@@ -137,7 +137,10 @@ impl Check<'_> {
         T::Err: std::fmt::Display,
     {
         if text.is_empty() {
-            self.problem(key, "missing (expected a name of lower-case letters, digits and hyphens)");
+            self.problem(
+                key,
+                "missing (expected a name of lower-case letters, digits and hyphens)",
+            );
         } else if let Err(error) = text.parse::<T>() {
             self.problem(key, error);
         }
@@ -152,7 +155,10 @@ impl Check<'_> {
             "database" => MemberKind::Database,
             "witness" => MemberKind::Witness,
             other => {
-                self.problem(key, format!("unknown kind `{other}` (expected database or witness)"));
+                self.problem(
+                    key,
+                    format!("unknown kind `{other}` (expected database or witness)"),
+                );
                 MemberKind::Database
             }
         }
@@ -208,9 +214,10 @@ impl Check<'_> {
             let key = format!("listen.headers.{name}");
             match (name.parse::<HeaderName>(), HeaderValue::from_str(value)) {
                 (Ok(name), Ok(value)) => drop(headers.insert(name, value)),
-                (Err(_), _) => {
-                    self.problem(&key, "invalid header name (use letters, digits and hyphens)")
-                }
+                (Err(_), _) => self.problem(
+                    &key,
+                    "invalid header name (use letters, digits and hyphens)",
+                ),
                 (Ok(_), Err(_)) => {
                     self.problem(&key, "invalid header value (use one line of ASCII)")
                 }
@@ -252,7 +259,10 @@ impl Check<'_> {
             match source.parse::<MemberName>() {
                 Err(error) => self.problem("tags.replicatefrom", error),
                 Ok(name) if name.as_str() == file.name => {
-                    self.problem("tags.replicatefrom", "a member cannot replicate from itself (name another member)");
+                    self.problem(
+                        "tags.replicatefrom",
+                        "a member cannot replicate from itself (name another member)",
+                    );
                 }
                 Ok(_) => drop(custom.insert(cascade::KEY.to_owned(), source.clone())),
             }
@@ -270,7 +280,11 @@ impl Check<'_> {
                 "contradicts nofailover = true (keep one)",
             );
         }
-        if configured.nosync && configured.sync_priority.is_some_and(|priority| priority > 0) {
+        if configured.nosync
+            && configured
+                .sync_priority
+                .is_some_and(|priority| priority > 0)
+        {
             self.problem("tags.sync_priority", "contradicts nosync = true (keep one)");
         }
         Tags {

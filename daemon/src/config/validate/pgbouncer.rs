@@ -27,7 +27,10 @@ impl Check<'_> {
             self.problem("pgbouncer", text);
         }
         if table.addresses.is_empty() {
-            self.problem("pgbouncer.addresses", "missing (expected a list of \"host:port\")");
+            self.problem(
+                "pgbouncer.addresses",
+                "missing (expected a list of \"host:port\")",
+            );
         }
         for (index, address) in table.addresses.iter().enumerate() {
             let key = format!("pgbouncer.addresses[{index}]");
@@ -39,7 +42,10 @@ impl Check<'_> {
         let local = self.local_pgbouncer(table);
         let user = table.user.clone().unwrap_or_else(|| USER.to_owned());
         if user.is_empty() {
-            self.problem("pgbouncer.user", "empty (expected one of PgBouncer's admin_users)");
+            self.problem(
+                "pgbouncer.user",
+                "empty (expected one of PgBouncer's admin_users)",
+            );
         }
         let password = self.secret(SecretSource {
             key: "pgbouncer.password",

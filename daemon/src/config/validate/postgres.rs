@@ -140,7 +140,10 @@ impl Check<'_> {
             .split_whitespace()
             .any(|known| known == table.encoding)
         {
-            let text = format!("`{}` is not a server encoding ({ENCODINGS})", table.encoding);
+            let text = format!(
+                "`{}` is not a server encoding ({ENCODINGS})",
+                table.encoding
+            );
             self.problem("postgres.encoding", text);
         }
         let socket_dir = table
@@ -202,7 +205,10 @@ impl Check<'_> {
         self.directory("postgres.data_dir", &table.data_dir);
         let reason = "a clone or rewind replaces the contents of that directory";
         if !table.data_dir.as_os_str().is_empty() && state_dir.starts_with(&table.data_dir) {
-            self.problem("state_dir", format!("must not be inside postgres.data_dir ({reason})"));
+            self.problem(
+                "state_dir",
+                format!("must not be inside postgres.data_dir ({reason})"),
+            );
         }
         if let Some(wal_dir) = &table.wal_dir {
             self.directory("postgres.wal_dir", wal_dir);
@@ -312,7 +318,9 @@ impl Check<'_> {
             if name.is_empty() || name.len() > 63 || name.starts_with("pg_") {
                 self.problem(
                     key,
-                    format!("`{name}` is not a valid role name (1 to 63 bytes, not starting with pg_)"),
+                    format!(
+                        "`{name}` is not a valid role name (1 to 63 bytes, not starting with pg_)"
+                    ),
                 );
             }
             if let Some((other, _)) = named[..index].iter().find(|(_, earlier)| earlier == name) {
@@ -350,8 +358,10 @@ impl Check<'_> {
         if bytes != 0 && !is_valid {
             self.problem(
                 "postgres.wal_segment_size",
-                format!("`{text}` is not a valid segment size (expected a power of two from 1MB to \
-                 1024MB)"),
+                format!(
+                    "`{text}` is not a valid segment size (expected a power of two from 1MB to \
+                 1024MB)"
+                ),
             );
         }
         megabytes
@@ -361,7 +371,10 @@ impl Check<'_> {
         if let Some(mode) = &table.sslmode
             && !SSL_MODES.contains(&mode.as_str())
         {
-            let text = format!("unknown sslmode `{mode}` (expected one of {})", SSL_MODES.join(", "));
+            let text = format!(
+                "unknown sslmode `{mode}` (expected one of {})",
+                SSL_MODES.join(", ")
+            );
             self.problem("postgres.sslmode", text);
         }
         let files = [
@@ -375,7 +388,10 @@ impl Check<'_> {
             }
         }
         if table.ssl_cert.is_some() != table.ssl_key.is_some() {
-            self.problem("postgres.ssl_cert", "ssl_cert and ssl_key must be set together");
+            self.problem(
+                "postgres.ssl_cert",
+                "ssl_cert and ssl_key must be set together",
+            );
         }
         if table
             .sslmode
@@ -383,7 +399,10 @@ impl Check<'_> {
             .is_some_and(|m| m.starts_with("verify"))
             && table.ssl_ca.is_none()
         {
-            self.problem("postgres.ssl_ca", "missing (required by sslmode verify-ca and verify-full)");
+            self.problem(
+                "postgres.ssl_ca",
+                "missing (required by sslmode verify-ca and verify-full)",
+            );
         }
         for name in table.conninfo.keys() {
             if !CONNINFO.contains(&name.as_str()) {
@@ -418,7 +437,10 @@ impl Check<'_> {
                     }
                     validated.insert(name, text);
                 }
-                None => self.problem(&key, "expected a single value (a string, number or boolean)"),
+                None => self.problem(
+                    &key,
+                    "expected a single value (a string, number or boolean)",
+                ),
             }
         }
         validated

@@ -113,7 +113,8 @@ impl Check<'_> {
             match single_host.or_else(|_| text.parse::<IpNet>()) {
                 Ok(network) => networks.push(network),
                 Err(_) => {
-                    let text = format!("`{text}` is not an IP address or network (example: 10.0.0.0/8)");
+                    let text =
+                        format!("`{text}` is not an IP address or network (example: 10.0.0.0/8)");
                     self.problem("security.write_allowlist", text);
                 }
             }
@@ -144,7 +145,10 @@ impl Check<'_> {
                 ("client_auth", table.client_auth),
                 ("http_client_auth", http_client_auth != HttpClientAuth::None),
             ];
-            for (key, _) in client_auth_keys.into_iter().filter(|(_, is_enabled)| *is_enabled) {
+            for (key, _) in client_auth_keys
+                .into_iter()
+                .filter(|(_, is_enabled)| *is_enabled)
+            {
                 let key = format!("security.{key}");
                 self.problem(&key, "requires tls_cert, tls_key and tls_ca");
             }
@@ -154,7 +158,10 @@ impl Check<'_> {
         for (key, path) in ["tls_cert", "tls_key", "tls_ca"].iter().zip(given) {
             let key = format!("security.{key}");
             match path {
-                None => self.problem(&key, "missing (tls_cert, tls_key and tls_ca must be set together)"),
+                None => self.problem(
+                    &key,
+                    "missing (tls_cert, tls_key and tls_ca must be set together)",
+                ),
                 Some(path) if key.ends_with("_key") => self.private(&key, path),
                 Some(path) => self.readable(&key, path),
             }

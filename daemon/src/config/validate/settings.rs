@@ -27,10 +27,13 @@ impl Check<'_> {
             self.problem("settings.mode", error);
             Mode::default()
         });
-        let backup_schedule = table.backup_schedule.parse().unwrap_or_else(|error: String| {
-            self.problem("settings.backup_schedule", error);
-            Recurrence::Off
-        });
+        let backup_schedule = table
+            .backup_schedule
+            .parse()
+            .unwrap_or_else(|error: String| {
+                self.problem("settings.backup_schedule", error);
+                Recurrence::Off
+            });
         let remote = Some(table.standby_cluster.trim()).filter(|text| !text.is_empty());
         let standby_cluster = remote.and_then(|text| match text.parse() {
             Ok(remote) => Some(remote),
@@ -81,7 +84,10 @@ impl Check<'_> {
         settings
     }
 
-    fn zones(&mut self, configured: &BTreeMap<String, toml::Value>) -> BTreeMap<MemberName, String> {
+    fn zones(
+        &mut self,
+        configured: &BTreeMap<String, toml::Value>,
+    ) -> BTreeMap<MemberName, String> {
         let mut zones = BTreeMap::new();
         for (name, value) in configured {
             let key = format!("settings.zones.{name}");

@@ -12,14 +12,15 @@ impl Check<'_> {
     pub(super) fn webhooks(&mut self, tables: &mut [WebhookTable]) -> Vec<WebhookConfig> {
         let names: Vec<String> = tables.iter().map(|table| table.name.clone()).collect();
         let entries = tables.iter_mut().enumerate();
-        entries.map(|(index, table)| {
-            if names[..index].contains(&table.name) {
-                let text = format!("`{}` is already the name of another webhook", table.name);
-                self.problem(&format!("webhooks[{index}].name"), text);
-            }
-            self.webhook(index, table)
-        })
-        .collect()
+        entries
+            .map(|(index, table)| {
+                if names[..index].contains(&table.name) {
+                    let text = format!("`{}` is already the name of another webhook", table.name);
+                    self.problem(&format!("webhooks[{index}].name"), text);
+                }
+                self.webhook(index, table)
+            })
+            .collect()
     }
 
     fn webhook(&mut self, index: usize, table: &mut WebhookTable) -> WebhookConfig {
@@ -32,7 +33,8 @@ impl Check<'_> {
             "pagerduty" => (WebhookFormat::Pagerduty, Some(PAGERDUTY)),
             "opsgenie" => (WebhookFormat::Opsgenie, Some(OPSGENIE)),
             other => {
-                let text = format!("unknown format `{other}` (expected json, pagerduty or opsgenie)");
+                let text =
+                    format!("unknown format `{other}` (expected json, pagerduty or opsgenie)");
                 self.problem(&key_of("format"), text);
                 (WebhookFormat::Json, None)
             }
@@ -54,7 +56,8 @@ impl Check<'_> {
             file: &table.key_file,
         });
         if key.is_none() && table.key_file.is_none() && default_url.is_some() {
-            let text = format!("missing (set the service's API key here, in key_file or in {variable})");
+            let text =
+                format!("missing (set the service's API key here, in key_file or in {variable})");
             self.problem(&key_of("key"), text);
         }
         let min_severity = match table.least.as_deref() {
@@ -62,7 +65,8 @@ impl Check<'_> {
             Some("info") => Severity::Info,
             Some("critical") => Severity::Critical,
             Some(other) => {
-                let text = format!("unknown severity `{other}` (expected info, warning or critical)");
+                let text =
+                    format!("unknown severity `{other}` (expected info, warning or critical)");
                 self.problem(&key_of("least"), text);
                 Severity::Warning
             }

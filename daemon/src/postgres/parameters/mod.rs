@@ -32,7 +32,10 @@ impl Postgres {
         // retry, to report all problems at once.
         loop {
             let found = self.read_as_config(&wanted).await?;
-            let unknown: Vec<String> = found.iter().filter_map(|message| unknown_name(message)).collect();
+            let unknown: Vec<String> = found
+                .iter()
+                .filter_map(|message| unknown_name(message))
+                .collect();
             problems.extend(found);
             let before = wanted.len();
             wanted.retain(|name, _| !unknown.iter().any(|other| other.eq_ignore_ascii_case(name)));
@@ -129,6 +132,13 @@ fn problem(line: &str) -> Option<String> {
         .split_once("LOG:")
         .or_else(|| line.split_once("FATAL:"))?;
     let message = message.trim();
-    let is_summary = message.starts_with("configuration file") && message.contains("contains errors");
-    (!is_summary).then(|| message.split(" in file \"").next().unwrap_or(message).to_owned())
+    let is_summary =
+        message.starts_with("configuration file") && message.contains("contains errors");
+    (!is_summary).then(|| {
+        message
+            .split(" in file \"")
+            .next()
+            .unwrap_or(message)
+            .to_owned()
+    })
 }

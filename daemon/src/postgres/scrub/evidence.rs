@@ -24,7 +24,8 @@ impl Postgres {
     /// Notes the error of a failed backup if it points at the data rather than the repository.
     pub fn report_backup_error(&self, error: &str) {
         let mut lines = error.lines();
-        if let Some(line) = lines.find(|line| READ_ERRORS.iter().any(|pattern| line.contains(pattern)))
+        if let Some(line) =
+            lines.find(|line| READ_ERRORS.iter().any(|pattern| line.contains(pattern)))
         {
             *lock(&self.inner.backup_read_error) = Some(format!("a backup failed: {line}"));
         }

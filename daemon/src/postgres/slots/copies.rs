@@ -111,9 +111,7 @@ impl Postgres {
             let Ok(state) = BASE64_STANDARD.decode(text) else {
                 continue;
             };
-            let marker = self
-                .state_path(FOLDER)
-                .join(format!("{name}{UNFINISHED}"));
+            let marker = self.state_path(FOLDER).join(format!("{name}{UNFINISHED}"));
             durable_file::write(&marker, b"", 0o600, self.owner())?;
             // A slot directory without a state file prevents startup, but PostgreSQL removes one
             // whose name ends in `.tmp`.
@@ -128,7 +126,10 @@ impl Postgres {
                 source,
             })?;
             durable_file::remove(&staged_file)?;
-            tracing::info!(slot = name, "installed a copy of the primary's logical slot");
+            tracing::info!(
+                slot = name,
+                "installed a copy of the primary's logical slot"
+            );
         }
         Ok(())
     }

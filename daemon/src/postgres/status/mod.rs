@@ -181,7 +181,11 @@ impl Postgres {
         let inspection = self.on_disk(|postgres| {
             let is_copy = postgres.data_path("backup_label").is_file();
             let flags = (postgres.has_standby_signal(), is_copy, postgres.rewound());
-            (postgres.kind_by_files(), flags, postgres.known_control_data().ok())
+            (
+                postgres.kind_by_files(),
+                flags,
+                postgres.known_control_data().ok(),
+            )
         });
         let (kind, (has_signal, is_copy, rewound), cached) = match inspection.await {
             Ok((Ok(kind), flags, cached)) => (kind, flags, cached),
@@ -206,7 +210,8 @@ impl Postgres {
         }
         let found = |control: &ControlData| match rewound {
             Some(rewound) if rewound.is_unfinished(control) => PostgresStatus::Unusable {
-                why: "the server was stopped after a rewind, before it reached a consistent state".to_owned(),
+                why: "the server was stopped after a rewind, before it reached a consistent state"
+                    .to_owned(),
                 clone_would_cure: true,
             },
             Some(_) | None => PostgresStatus::Stopped(control.stopped(has_signal, is_copy)),
@@ -290,7 +295,8 @@ impl Postgres {
                 session.query_one(limit, sql::OBSERVE, &[]),
             )
         };
-        let was_standby = matches!(observer.last_answer, Some((answered_pid, _, false)) if answered_pid == pid);
+        let was_standby =
+            matches!(observer.last_answer, Some((answered_pid, _, false)) if answered_pid == pid);
         let (senders, row) = match was_standby {
             // A standby's walsenders are not needed. Query again if it has been promoted since.
             true => match session.query_one(limit, sql::OBSERVE, &[]).await? {

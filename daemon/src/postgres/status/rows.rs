@@ -141,7 +141,9 @@ impl Postgres {
         if let Some((_, fork)) = observer.forks.iter().find(|(known, _)| *known == timeline) {
             return Ok(Some(*fork));
         }
-        let fork = self.on_disk(move |postgres| postgres.fork_of(timeline)).await??;
+        let fork = self
+            .on_disk(move |postgres| postgres.fork_of(timeline))
+            .await??;
         // Do not cache the fork of a placeholder history file.
         if let Some(fork) = fork.filter(|fork| *fork != Lsn::ZERO) {
             observer.forks.push((timeline, fork));

@@ -228,7 +228,10 @@ impl Postgres {
             Some(end) => end,
             None => {
                 let end = received.unwrap_or(lower_bound).max(lower_bound);
-                (self.recovery_timeline(observer, None, end).await?, lower_bound)
+                (
+                    self.recovery_timeline(observer, None, end).await?,
+                    lower_bound,
+                )
             }
         };
         let receiver = receiver.map(|pid| Receiver {

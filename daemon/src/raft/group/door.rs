@@ -202,10 +202,16 @@ impl Door {
                 return Some(format!("only {} may form the Raft group", list.first()));
             }
             if list.place_of(own) != Some(offer.identity.node_id) {
-                return Some("the node ID does not match this member's position in the member list".to_owned());
+                return Some(
+                    "the node ID does not match this member's position in the member list"
+                        .to_owned(),
+                );
             }
             if matches!(data_dir, DataDir::Ours | DataDir::Foreign) {
-                return Some(format!("the data directory has state \"{}\"", data_dir.word()));
+                return Some(format!(
+                    "the data directory has state \"{}\"",
+                    data_dir.word()
+                ));
             }
         } else if *data_dir == DataDir::Foreign {
             return Some("the data directory contains foreign data".to_owned());

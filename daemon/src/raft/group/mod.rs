@@ -80,8 +80,10 @@ impl DataDir {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupError {
     /// The list does not contain this member.
-    #[error("members: this member (`{own}`) is not listed; add it, and use the same list on every \
-     member")]
+    #[error(
+        "members: this member (`{own}`) is not listed; add it, and use the same list on every \
+     member"
+    )]
     NotListed {
         /// This member.
         own: String,

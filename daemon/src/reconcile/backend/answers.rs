@@ -22,8 +22,7 @@ impl PeerBackend for Backend {
         };
         let me = self.me.clone();
         let task = io_runtime.spawn(async move { tried(&postgres, &me, &settings).await });
-        task
-            .await
+        task.await
             .unwrap_or_else(|error| vec![format!("the validation was aborted: {error}")])
     }
 
@@ -102,7 +101,9 @@ async fn tried(postgres: &Postgres, me: &MemberName, settings: &Settings) -> Vec
             .filter(|(_, slot)| **slot != PermanentSlot::Physical);
         let decode_problem = postgres.cannot_decode(&inputs);
         found.extend(
-            logical.filter_map(|(name, _)| Some(format!("slots.{name}: {}", decode_problem.as_ref()?))),
+            logical.filter_map(|(name, _)| {
+                Some(format!("slots.{name}: {}", decode_problem.as_ref()?))
+            }),
         );
         for problem in found {
             if !problems.contains(&problem) {

@@ -86,7 +86,10 @@ impl Reporter {
                 let store = self.backend.store.clone();
                 tokio::spawn(async move {
                     if store.elect().await {
-                        tracing::info!(reason = "leader-on-primary", "starting a Raft election to move leadership off the primary");
+                        tracing::info!(
+                            reason = "leader-on-primary",
+                            "starting a Raft election to move leadership off the primary"
+                        );
                     }
                 });
             }

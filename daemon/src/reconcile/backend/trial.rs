@@ -37,7 +37,9 @@ impl TrySettings for Backend {
                         validation.problems.push(format!("{name}: {problem}"));
                     }
                 }
-                Err(error) => validation.not_tried.push(format!("not validated on {name}: {error}")),
+                Err(error) => validation
+                    .not_tried
+                    .push(format!("not validated on {name}: {error}")),
             }
         }
         validation

@@ -63,15 +63,21 @@ impl Memory {
         let follows = state.settings.standby_cluster.is_some();
         self.ended = match (ended, self.ended) {
             _ if follows => None,
-            (Some(epoch_state), Some((epoch, since))) if epoch == epoch_state.epoch => Some((epoch, since)),
+            (Some(epoch_state), Some((epoch, since))) if epoch == epoch_state.epoch => {
+                Some((epoch, since))
+            }
             (Some(epoch_state), _) => Some((epoch_state.epoch, at)),
             (None, _) if state.reign.is_none() && state.system_identifier.is_some() => {
                 Some(self.ended.unwrap_or((Epoch::NONE, at)))
             }
             (None, _) => None,
         };
-        self.requests
-            .retain(|id, _| state.requests.get(id).is_some_and(|request| request.is_open()));
+        self.requests.retain(|id, _| {
+            state
+                .requests
+                .get(id)
+                .is_some_and(|request| request.is_open())
+        });
         for request in state.open_requests() {
             let seen = self
                 .requests

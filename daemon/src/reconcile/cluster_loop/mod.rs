@@ -284,7 +284,9 @@ impl ClusterLoop {
         let store = self.store.clone();
         memory.replacing = Some(tokio::spawn(async move {
             match store.let_in(&name, &peer, old, new, REPLACE_LIMIT).await {
-                Ok(()) => tracing::info!(member = %name, "member is now a Raft voter with node id {new}"),
+                Ok(()) => {
+                    tracing::info!(member = %name, "member is now a Raft voter with node id {new}")
+                }
                 Err(error) => {
                     tracing::warn!(member = %name, %error, "could not add the member to the Raft group; will retry");
                     // Limit the retry rate; the next iteration tries again.

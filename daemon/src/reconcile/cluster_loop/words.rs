@@ -56,7 +56,9 @@ impl ClusterLoop {
     /// Logs and times each change of primary, from `Revoke` or `Release` to `Activate`, as seen by
     /// this leader.
     pub(super) fn count_failovers(&self, memory: &mut Memory, state: &ClusterState) {
-        let is_open = state.granted().is_some_and(|epoch_state| epoch_state.is_activated);
+        let is_open = state
+            .granted()
+            .is_some_and(|epoch_state| epoch_state.is_activated);
         let is_first = state
             .reign
             .as_ref()
@@ -70,7 +72,10 @@ impl ClusterLoop {
             (Some(began), true) => {
                 memory.failover_began = None;
                 let took = now().since(began);
-                let reason = state.reign.as_ref().map(|epoch_state| epoch_state.reason.clone());
+                let reason = state
+                    .reign
+                    .as_ref()
+                    .map(|epoch_state| epoch_state.reason.clone());
                 let cause = change_cause(state);
                 tracing::info!(
                     primary = state.granted().map(|granted| granted.holder.as_str()),

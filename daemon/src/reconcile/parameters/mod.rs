@@ -88,7 +88,9 @@ fn role(status: &PostgresStatus) -> Option<(Role, u64)> {
 fn without_roles(mut refusal: Refusal, settings: &Settings) -> Option<Refusal> {
     let of_roles = [&settings.primary_parameters, &settings.standby_parameters];
     let is_of_role = |name: &String| of_roles.iter().any(|map| map.contains_key(name));
-    refusal.parameters.retain(|parameter| !is_of_role(&parameter.name));
+    refusal
+        .parameters
+        .retain(|parameter| !is_of_role(&parameter.name));
     (!refusal.parameters.is_empty()).then_some(refusal)
 }
 
@@ -176,7 +178,8 @@ impl Chores {
                 }
             }
             let restarted = async {
-                let is_other = |seen: &PostgresStatus| role(seen).map(|(_, started_at)| started_at) != started;
+                let is_other =
+                    |seen: &PostgresStatus| role(seen).map(|(_, started_at)| started_at) != started;
                 self.seen.wait_for(is_other).await.map(drop)
             };
             let waited = tokio::select! {

@@ -155,15 +155,24 @@ impl Findings {
             pending_restart: inner.pending.clone(),
             refusal: inner.refusal.clone(),
             slots: inner.slots.clone(),
-            archive: self.archive.as_ref().and_then(|receiver| receiver.borrow().clone()),
-            audit: self.audit.as_ref().and_then(|receiver| receiver.borrow().clone()),
+            archive: self
+                .archive
+                .as_ref()
+                .and_then(|receiver| receiver.borrow().clone()),
+            audit: self
+                .audit
+                .as_ref()
+                .and_then(|receiver| receiver.borrow().clone()),
             has_repository: self.archive.is_some(),
             reads_repository: self.reads_repository,
             backs_up_primary_only: self.backs_up_primary_only,
             has_restore_command: self.has_restore_command,
             knows_catalogue: true,
             collations: inner.collations.clone(),
-            restoring: self.restoring.as_ref().and_then(|receiver| receiver.borrow().clone()),
+            restoring: self
+                .restoring
+                .as_ref()
+                .and_then(|receiver| receiver.borrow().clone()),
             repository: inner.repository.clone(),
             integrity: inner.integrity.clone(),
             checks: inner.checks.clone(),
@@ -354,7 +363,9 @@ impl Chores {
             match self.postgres.admit_members(&members).await {
                 Ok(true) => tracing::info!("updated the member addresses in pg_hba.conf"),
                 Ok(false) => {}
-                Err(error) => tracing::debug!(%error, "could not update the member addresses in pg_hba.conf"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not update the member addresses in pg_hba.conf")
+                }
             }
         }
     }
@@ -379,7 +390,9 @@ impl Chores {
                     );
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "could not check for overrides of managed parameters"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not check for overrides of managed parameters")
+                }
             }
         }
     }

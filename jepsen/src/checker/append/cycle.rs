@@ -88,7 +88,8 @@ pub fn search(graph: &Graph, shape: Shape, steps: usize) -> Cycles {
                 let mut cycle = vec![(from, *edge)];
                 cycle.extend(back);
                 let length = |candidate: &Cycle| {
-                    candidate.iter()
+                    candidate
+                        .iter()
                         .filter(|(node, _)| *node < graph.transactions)
                         .count()
                 };
@@ -139,7 +140,10 @@ fn way(
     let mut queue = VecDeque::from([start]);
     while let Some(at) = queue.pop_front() {
         let (node, after_rw) = at;
-        for edge in graph.edges[node].iter().filter(|candidate| is_inside(candidate)) {
+        for edge in graph.edges[node]
+            .iter()
+            .filter(|candidate| is_inside(candidate))
+        {
             *steps_left = steps_left.checked_sub(1)?;
             let is_rw = edge.because == Because::Rw;
             if shape.is_spaced && is_rw && after_rw {

@@ -75,8 +75,9 @@ impl Graph {
                 if !order.starts_with(list) {
                     continue;
                 }
-                if let Some((element, by)) =
-                    list.last().and_then(|last| Some((*last, writer(key, *last)?)))
+                if let Some((element, by)) = list
+                    .last()
+                    .and_then(|last| Some((*last, writer(key, *last)?)))
                 {
                     graph.add(by, reader, Because::Wr, (key, element));
                 }

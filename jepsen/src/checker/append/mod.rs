@@ -70,7 +70,12 @@ pub fn check(operations: &[Operation], isolation: Isolation) -> Verdict {
     }
     for shape in allowed {
         let cycles = cycle::search(&graph, *shape, STEPS_OF_ALLOWED);
-        let is_new = |name: &String| verdict.violations.iter().all(|known| known.anomaly != *name);
+        let is_new = |name: &String| {
+            verdict
+                .violations
+                .iter()
+                .all(|known| known.anomaly != *name)
+        };
         let found = cycles.found.iter().filter(|(name, _)| is_new(name));
         let findings = found.map(|(name, cycle)| told(name, cycle, &all, &graph));
         add_new(&mut verdict.allowed, findings.collect::<Vec<_>>());
@@ -97,7 +102,10 @@ fn shapes(isolation: Isolation) -> (&'static [Shape], &'static [Shape]) {
 /// Adds the findings whose anomaly is not yet listed.
 fn add_new(findings: &mut Vec<Finding>, found: impl IntoIterator<Item = Finding>) {
     for finding in found {
-        if findings.iter().all(|known| known.anomaly != finding.anomaly) {
+        if findings
+            .iter()
+            .all(|known| known.anomaly != finding.anomaly)
+        {
             findings.push(finding);
         }
     }
@@ -109,7 +117,13 @@ fn told(name: &str, cycle: &Cycle, all: &[Transaction], graph: &Graph) -> Findin
         .iter()
         .filter(|(node, _)| *node < graph.transactions)
         .collect();
-    let number = |node: usize| steps.iter().position(|(step, _)| *step == node).unwrap_or(0) + 1;
+    let number = |node: usize| {
+        steps
+            .iter()
+            .position(|(step, _)| *step == node)
+            .unwrap_or(0)
+            + 1
+    };
     let mut lines = Vec::new();
     for (index, (node, _)) in steps.iter().enumerate() {
         lines.push(format!("T{}: {}", index + 1, all[*node].operation.told()));
@@ -118,7 +132,9 @@ fn told(name: &str, cycle: &Cycle, all: &[Transaction], graph: &Graph) -> Findin
         let next = number(steps[(index + 1) % steps.len()].0);
         let (key, element) = edge.seen_in;
         let reason = match edge.because {
-            Because::Ww => format!("T{next} appended {element} to list {key} directly after its append"),
+            Because::Ww => {
+                format!("T{next} appended {element} to list {key} directly after its append")
+            }
             Because::Wr => format!("T{next} read its element {element} in list {key}"),
             Because::Rw => {
                 format!("it did not see {element} in list {key}, which T{next} appended")

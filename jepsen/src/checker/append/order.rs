@@ -193,7 +193,9 @@ fn shortest(found: Vec<Finding>) -> Vec<Finding> {
     let length = |entry: &Finding| entry.evidence.iter().map(String::len).sum::<usize>();
     for finding in found {
         let words = finding.anomaly.split(' ');
-        let kind: String = words.filter(|token| token.parse::<i64>().is_err()).collect();
+        let kind: String = words
+            .filter(|token| token.parse::<i64>().is_err())
+            .collect();
         match kinds.get_mut(&kind) {
             None => {
                 kinds.insert(kind, (1, finding));

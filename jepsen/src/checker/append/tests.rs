@@ -165,11 +165,16 @@ fn a_long_fork_is_g_nonadjacent_and_forbidden_to_snapshots() {
 fn evidence_names_each_transaction_and_why() {
     let text = together("[[:append 1 1] [:r 2 [1]]]", "[[:append 2 1] [:r 1 [1]]]");
     let verdict = check(&history(&text), Isolation::Serializable);
-    let cycle = verdict.violations.iter().find(|finding| finding.anomaly == "G1c");
+    let cycle = verdict
+        .violations
+        .iter()
+        .find(|finding| finding.anomaly == "G1c");
     let evidence = &cycle.expect("found").evidence;
     assert_eq!(evidence.len(), 4, "{evidence:#?}");
     assert!(
-        evidence.iter().any(|line| line.contains("T1 before T2 (wr)")),
+        evidence
+            .iter()
+            .any(|line| line.contains("T1 before T2 (wr)")),
         "{evidence:#?}"
     );
 }

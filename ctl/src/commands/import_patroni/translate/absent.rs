@@ -116,7 +116,10 @@ impl Translated {
                 self.put("postgres.conninfo", "krbsrvname", name);
             }
             for (key, advice) in [
-                ("callbacks", "configure them in [callbacks]; see docs/guides/hooks.md"),
+                (
+                    "callbacks",
+                    "configure them in [callbacks]; see docs/guides/hooks.md",
+                ),
                 (
                     "create_replica_methods",
                     "configure one command in postgres.clone_command and list it in \
@@ -135,8 +138,14 @@ impl Translated {
                     "recovery_conf",
                     "clusterd manages recovery; configure backups in [backup]",
                 ),
-                ("pre_promote", "configure it in [callbacks]; see docs/guides/hooks.md"),
-                ("before_stop", "configure it in [callbacks]; see docs/guides/hooks.md"),
+                (
+                    "pre_promote",
+                    "configure it in [callbacks]; see docs/guides/hooks.md",
+                ),
+                (
+                    "before_stop",
+                    "configure it in [callbacks]; see docs/guides/hooks.md",
+                ),
                 ("proxy_address", not_yet),
                 (
                     "bin_name",
@@ -164,10 +173,22 @@ impl Translated {
             }
         }
         for (key, advice) in [
-            ("method", "applies only to a new cluster; this one already has data"),
-            ("post_bootstrap", "applies only to a new cluster; this one already has data"),
-            ("post_init", "applies only to a new cluster; this one already has data"),
-            ("users", "applies only to a new cluster; this one already has data"),
+            (
+                "method",
+                "applies only to a new cluster; this one already has data",
+            ),
+            (
+                "post_bootstrap",
+                "applies only to a new cluster; this one already has data",
+            ),
+            (
+                "post_init",
+                "applies only to a new cluster; this one already has data",
+            ),
+            (
+                "users",
+                "applies only to a new cluster; this one already has data",
+            ),
         ] {
             if bootstrap.drop(key) {
                 self.leave(&format!("bootstrap.{key}"), advice);

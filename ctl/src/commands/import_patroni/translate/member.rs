@@ -13,7 +13,10 @@ impl Translated {
             Some(scope) => {
                 let name = our_name(&scope);
                 if name != scope {
-                    self.leave("scope", format!("`{scope}` is not a valid cluster name; using `{name}`"));
+                    self.leave(
+                        "scope",
+                        format!("`{scope}` is not a valid cluster name; using `{name}`"),
+                    );
                 }
                 self.put("", "cluster", name);
             }
@@ -22,9 +25,15 @@ impl Translated {
         let name = file.text("name").unwrap_or_default();
         let normalized = our_name(&name);
         if normalized != name {
-            self.leave("name", format!("`{name}` is not a valid member name; using `{normalized}`"));
+            self.leave(
+                "name",
+                format!("`{name}` is not a valid member name; using `{normalized}`"),
+            );
         }
-        if !members.iter().any(|member| member.name.as_str() == normalized) {
+        if !members
+            .iter()
+            .any(|member| member.name.as_str() == normalized)
+        {
             self.problem(format!(
                 "name: `{normalized}` is not listed in --members (list every member, including this \
                  one)"
@@ -195,12 +204,15 @@ impl Translated {
         }
         if let Some(directory) = log.text("dir") {
             self.put("log", "directory", directory);
-            let files = log.text("file_num").and_then(|text| text.parse::<i64>().ok());
+            let files = log
+                .text("file_num")
+                .and_then(|text| text.parse::<i64>().ok());
             if let Some(files) = files.filter(|files| *files > 0) {
                 self.put("log", "keep", files);
             }
             if log.drop("file_size") {
-                let advice = "log files are rotated daily, not by size; log.keep sets how many are kept";
+                let advice =
+                    "log files are rotated daily, not by size; log.keep sets how many are kept";
                 self.leave("log.file_size", advice);
             }
         }
@@ -222,8 +234,10 @@ impl Translated {
             let device = device.unwrap_or_else(|| "/dev/watchdog".to_owned());
             self.leave(
                 "watchdog",
-                format!("clusterd-guard stops PostgreSQL without a watchdog; to use one as well, set \
-                 guard.watchdog = \"{device}\""),
+                format!(
+                    "clusterd-guard stops PostgreSQL without a watchdog; to use one as well, set \
+                 guard.watchdog = \"{device}\""
+                ),
             );
         }
         watchdog.drop("safety_margin");

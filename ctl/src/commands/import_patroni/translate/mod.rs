@@ -142,8 +142,10 @@ impl Translated {
             if let Some(value) = dynamic.text(key) {
                 self.leave(
                     key,
-                    format!("{value}: timeouts are set together by a preset; the default is `lan` (3 \
-                     s lease)"),
+                    format!(
+                        "{value}: timeouts are set together by a preset; the default is `lan` (3 \
+                     s lease)"
+                    ),
                 );
             }
         }

@@ -84,7 +84,8 @@ impl Translated {
             };
             has(1, &["replication"]) && has(2, &["all", replication])
         };
-        let (member_lines, client_lines): (Vec<String>, Vec<String>) = lines.into_iter().partition(is_members);
+        let (member_lines, client_lines): (Vec<String>, Vec<String>) =
+            lines.into_iter().partition(is_members);
         for line in member_lines {
             let text = format!("`{line}`: not needed, clusterd adds the entries for its members");
             self.leave("postgresql.pg_hba", text);
@@ -107,7 +108,10 @@ impl Translated {
             );
             return;
         };
-        let mut directories = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+        let mut directories = list
+            .split(',')
+            .map(str::trim)
+            .filter(|entry| !entry.is_empty());
         match directories.next() {
             Some(first) if first.starts_with('/') => self.put("postgres", "socket_dir", first),
             Some(first) => self.leave(
@@ -117,7 +121,10 @@ impl Translated {
                      state_dir; set postgres.socket_dir if local clients use it"
                 ),
             ),
-            None => self.leave(&path, "is empty, but clusterd always creates a socket, under state_dir"),
+            None => self.leave(
+                &path,
+                "is empty, but clusterd always creates a socket, under state_dir",
+            ),
         }
         for other in directories {
             self.leave(
@@ -128,7 +135,8 @@ impl Translated {
     }
 
     pub(super) fn parameters(&mut self, postgresql: &mut Source, shared: &mut Source) {
-        let (mut local, mut cluster_wide) = (postgresql.map("parameters"), shared.map("parameters"));
+        let (mut local, mut cluster_wide) =
+            (postgresql.map("parameters"), shared.map("parameters"));
         self.socket(&mut local, &mut cluster_wide);
         let (local, cluster_wide) = (local.texts(), cluster_wide.texts());
         self.parameters_into("postgres.parameters", local, false);
@@ -143,14 +151,18 @@ impl Translated {
                         "clusterctl settings set {}",
                         quoted(&format!("{clusterd_key}.parameters.{name}={value}"))
                     )),
-                    Some(problem) => self.leave(&format!("postgresql.{patroni_key}.{name}"), problem),
+                    Some(problem) => {
+                        self.leave(&format!("postgresql.{patroni_key}.{name}"), problem)
+                    }
                 }
             }
             for (name, _) in postgresql.map(patroni_key).texts() {
                 self.leave(
                     &format!("postgresql.{patroni_key}.{name}"),
-                    format!("can only be set cluster-wide: clusterctl settings set \
-                     {clusterd_key}.parameters.{name}=…"),
+                    format!(
+                        "can only be set cluster-wide: clusterctl settings set \
+                     {clusterd_key}.parameters.{name}=…"
+                    ),
                 );
             }
         }
@@ -187,7 +199,10 @@ impl Translated {
                 Some(("encoding", value)) => self.put("postgres", "encoding", value),
                 Some(("locale", value)) => self.put("postgres", "locale", value),
                 None if option == "data-checksums" => {}
-                _ => self.leave("bootstrap.initdb", format!("`{option}` is not passed to initdb")),
+                _ => self.leave(
+                    "bootstrap.initdb",
+                    format!("`{option}` is not passed to initdb"),
+                ),
             }
         }
     }

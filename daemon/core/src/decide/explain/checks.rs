@@ -63,7 +63,10 @@ pub fn checks(view: &ClusterView) -> Vec<Check> {
         member: member.cloned(),
         outcome,
     };
-    let mut all: Vec<Check> = of_cluster.into_iter().map(|entry| check(None, entry)).collect();
+    let mut all: Vec<Check> = of_cluster
+        .into_iter()
+        .map(|entry| check(None, entry))
+        .collect();
     for (name, member) in &view.state.members {
         let found = match reachable(view, name) {
             Some(report) => of_member(view, member.kind, report),
@@ -250,12 +253,17 @@ fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
         PostgresStatus::Starting { .. } => "is starting".to_owned(),
         PostgresStatus::Stopping => "is stopping".to_owned(),
         PostgresStatus::Unresponsive { .. } => "is not responding".to_owned(),
-        PostgresStatus::Unusable { why: cause, .. } => format!("cannot use its data directory: {cause}"),
+        PostgresStatus::Unusable { why: cause, .. } => {
+            format!("cannot use its data directory: {cause}")
+        }
         PostgresStatus::Unknown { why: cause } => format!("is in an unknown state: {cause}"),
     };
     let message = format!("PostgreSQL {state}");
     match &report.busy {
-        Some(busy) => Outcome::Warning(problem(message, format!("wait for {} to finish", busy.with))),
+        Some(busy) => Outcome::Warning(problem(
+            message,
+            format!("wait for {} to finish", busy.with),
+        )),
         None => {
             let remedy = format!("check the server log; clusterd reports: {}", report.verdict);
             fault(view, &report.member, problem(message, remedy))

@@ -112,7 +112,9 @@ pub fn obstacle(view: &ClusterView) -> Option<Obstacle> {
     };
     let reachable = heard_standbys(view, holder);
     let rules = demanding(&state.live_rules);
-    let rule = rules.iter().find(|rule| spare_seals(rule, &reachable) < 0)?;
+    let rule = rules
+        .iter()
+        .find(|rule| spare_seals(rule, &reachable) < 0)?;
     if rule.k == 0 {
         return Some(Obstacle::NoSynchronousStandby);
     }
